@@ -21,7 +21,7 @@ from restante.ids import new_id
 from restante.models.accounts import Client, GrantedScope, Tenant
 from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
 from restante.storage.clock import database_now
-from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
 from tests.support.world import Caller, World
 
@@ -87,7 +87,7 @@ def test_request_after_a_pause_runs_only_its_own_transaction(
 def test_revocation_applies_to_the_next_request(world: World, alice: Caller, what: str) -> None:
     alice.claim()
     revoke(world, alice, what)
-    assert status_and_slug(alice.post("A/inbox/claim", {})) == UNAUTHENTICATED
+    assert problem(alice.post("A/inbox/claim", {})) == UNAUTHENTICATED
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_revoked_token_gets_401_where_no_handler_would_run_a_statement(
 ) -> None:
     alice.claim()
     revoke(world, alice, "token")
-    assert status_and_slug(alice.call(method, path, json=body)) == UNAUTHENTICATED
+    assert problem(alice.call(method, path, json=body)) == UNAUTHENTICATED
 
 
 def test_request_of_a_changed_caller_is_rolled_back(world: World, alice: Caller) -> None:
@@ -121,9 +121,9 @@ def test_lost_grant_and_new_signature_requirement_apply_to_the_next_request(
 ) -> None:
     alice.claim()
     execute(world, delete(GrantedScope).where(GrantedScope.scope.like("%:read")))
-    assert status_and_slug(alice.get("A/inbox")) == (403, "insufficient-scope")
+    assert problem(alice.get("A/inbox")) == (403, "insufficient-scope")
     execute(world, update(Tenant).values(require_signatures=True))
-    assert status_and_slug(alice.post("A/inbox/claim", {})) == (401, "signature-missing")
+    assert problem(alice.post("A/inbox/claim", {})) == (401, "signature-missing")
 
 
 @pytest.mark.parametrize("column", ["revoked_at", "expires_at"])
@@ -133,7 +133,7 @@ def test_ended_signing_key_is_rejected_on_the_next_request(
     signer = create_signer(alice)
     assert signed(alice, signer, "GET", "A/inbox").status_code == 200
     execute(world, update(SigningKey).values({column: PAST}))
-    assert status_and_slug(signed(alice, signer, "GET", "A/inbox")) == (
+    assert problem(signed(alice, signer, "GET", "A/inbox")) == (
         401,
         "signature-unknown-key",
     )
@@ -175,10 +175,10 @@ def test_only_the_database_clock_ends_a_token_or_a_signature(world: World, alice
         shift_process_clock(world, seconds)
         assert signed(alice, signer, "GET", "A/inbox").status_code == 200
     world.state.database.clock_offset += timedelta(seconds=400)
-    assert status_and_slug(signed(alice, signer, "GET", "A/inbox")) == (401, "signature-expired")
+    assert problem(signed(alice, signer, "GET", "A/inbox")) == (401, "signature-expired")
     assert alice.get("A/inbox").status_code == 200
     world.state.database.clock_offset += timedelta(seconds=LIFETIME_SECONDS)
-    assert status_and_slug(alice.get("A/inbox")) == UNAUTHENTICATED
+    assert problem(alice.get("A/inbox")) == UNAUTHENTICATED
 
 
 def test_one_statement_confirms_a_group_and_detects_any_changed_member(

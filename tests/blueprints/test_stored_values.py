@@ -13,7 +13,7 @@ from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox import Publication, message, producer_of, publish
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.events import JSON
+from tests.blueprints.support.events import JSON, post_text
 from tests.blueprints.support.problems import pointers
 from tests.support.json_texts import OBJECTS, VALUES
 from tests.support.world import Caller, World, open_world
@@ -21,10 +21,6 @@ from tests.support.world import Caller, World, open_world
 
 def nested(levels: int) -> str:
     return '{"a":' * levels + "1" + "}" * levels
-
-
-def post_text(caller: Caller, path: str, text: str) -> Any:
-    return caller.post(path, data=text, content_type=JSON)
 
 
 def publish_text(agent: Caller, payload: str) -> str:

@@ -17,8 +17,7 @@ from tests.blueprints.support import mcp
 from tests.blueprints.support.a2a import HEADERS, A2AClient, build_message, build_request
 from tests.blueprints.support.administration import administrator, audited, change, step
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register
-from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.problems import pointers
+from tests.blueprints.support.problems import pointers, problem
 from tests.support.world import Caller, World, unknown_id
 
 LIST_TASKS = json.dumps(build_request("ListTasks"))

@@ -18,7 +18,7 @@ from tests.blueprints.support.a2a import (
     turn_on_a2a,
 )
 from tests.blueprints.support.administration import administrator, change, step
-from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.problems import problem
 from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]

@@ -26,8 +26,8 @@ from tests.blueprints.support.a2a import (
     turn_on_a2a,
 )
 from tests.blueprints.support.administration import administrator, change, step
-from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.events import settle
+from tests.blueprints.support.problems import problem
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, open_world
 

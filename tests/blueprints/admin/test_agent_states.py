@@ -7,7 +7,8 @@ import pytest
 from restante.ids import Prefix, encode_id
 from restante.notifications.notify import InboxSignal
 from tests.blueprints.support.administration import audited, change, step
-from tests.blueprints.support.asks import settle, start
+from tests.blueprints.support.asks import start
+from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.problems import pointers
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, verbs
@@ -98,7 +99,7 @@ def test_stopping_an_agent_leaves_the_other_recipients_alone(
     (running,) = bob.claim()
     step(admin, alice, action)
     make_job("bulk_jobs", world.state.database).run_once()
-    assert settle(bob, "ack", running).status_code == 200
+    assert try_settle(bob, running, "ack").status_code == 200
     assert len(bob.claim()) == 1
 
 
@@ -108,6 +109,6 @@ def test_traffic_within_an_agents_limits_never_waits(
     limits = {"max_claims_per_hour": 3, "max_in_flight": 1, "max_pending": 1}
     assert change(admin, alice, **limits).status_code == 200
     for _ in range(10):
-        assert settle(alice, "ack", start(ci, alice)).status_code == 200
+        assert try_settle(alice, start(ci, alice), "ack").status_code == 200
         assert alice.claim() == []
         world.pass_time(1201)

@@ -10,12 +10,11 @@ from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
     http,
-    problem,
     register,
     registered,
     right,
 )
-from tests.blueprints.support.problems import pointers
+from tests.blueprints.support.problems import pointers, problem
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick

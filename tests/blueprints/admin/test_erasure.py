@@ -35,11 +35,9 @@ from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.audit import verify
 from tests.support.databases.markers import dump_tables, find_marker
+from tests.support.databases.per_worker import TestDatabase
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, unknown_id, verbs
-
-pytestmark = pytest.mark.usefixtures("database")
-
 
 ERASED_COLUMNS = {
     "a2a_entry": "body",
@@ -99,6 +97,11 @@ OTHER_COLUMNS = {
 
 def qualify(columns: dict[str, str]) -> set[str]:
     return {f"{table}.{name}" for table, names in columns.items() for name in names.split()}
+
+
+@pytest.fixture
+def world_database_url(database: TestDatabase) -> str:
+    return database.url
 
 
 @pytest.fixture

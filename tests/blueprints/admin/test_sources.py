@@ -12,8 +12,7 @@ from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante.sources.secrets import MAX_OLD_SECRETS
 from restante_server.cli import doctor
 from tests.blueprints.support.administration import audited
-from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.problems import pointers
+from tests.blueprints.support.problems import pointers, problem
 from tests.blueprints.support.sources import (
     ADMIN_SCOPES,
     OTHER_SECRET,

@@ -13,16 +13,8 @@ from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
 from restante.inbox.state import timers
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.asks import (
-    QUESTION,
-    WHY,
-    ask,
-    build_ask,
-    redrive,
-    run_timers,
-    settle,
-    start,
-)
+from tests.blueprints.support.asks import QUESTION, WHY, ask, build_ask, redrive, run_timers, start
+from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
@@ -39,7 +31,7 @@ def admin(world: World) -> Caller:
 
 def answer(agent: Caller, result: Any = "yes") -> None:
     for question in agent.claim(limit=100):
-        assert settle(agent, "ack", question, result=result).status_code == 200
+        assert try_settle(agent, question, "ack", result=result).status_code == 200
 
 
 def test_event_waits_at_the_head_of_its_key_without_lease_or_attempt(
@@ -52,10 +44,10 @@ def test_event_waits_at_the_head_of_its_key_without_lease_or_attempt(
     assert (receipt["status"], receipt["attempts"]) == ("pending", 0)
     assert "answer" not in event
     assert alice.claim() == []
-    assert settle(alice, "ack", event).json["reason"] == "released"
+    assert try_settle(alice, event, "ack").json["reason"] == "released"
     (question,) = bob.claim()
     assert (question["causation_id"], question["hops"]) == (event["event_id"], 1)
-    settle(bob, "ack", question, result={"result": 1})
+    try_settle(bob, question, "ack", result={"result": 1})
     (again,) = alice.claim(claim_id=CLAIM_ID)
     assert (again["event_id"], again["attempts"]) == (event["event_id"], 1)
     assert again["answer"] == {
@@ -77,7 +69,7 @@ def test_repeated_release_asks_nothing_however_late(alice: Caller, bob: Caller, 
     answer(bob)
     (again,) = alice.claim()
     assert ask(alice, event, bob) == question_id
-    assert settle(alice, "ack", again).status_code == 200
+    assert try_settle(alice, again, "ack").status_code == 200
     assert ask(alice, event, bob) == question_id
     assert bob.claim() == []
 
@@ -90,7 +82,7 @@ def test_every_end_of_the_question_ends_the_wait(
     run_timers(world, 7 * DAY - 600)
     assert alice.claim() == []
     if status == "quarantined":
-        settle(bob, "reject", bob.claim()[0], **WHY)
+        try_settle(bob, bob.claim()[0], "reject", **WHY)
     elif status == "cancelled":
         alice.post(f"events/{question_id}/cancel", WHY)
     else:
@@ -111,7 +103,7 @@ def test_quarantine_that_a_sleeping_worker_can_undo_does_not_end_the_wait(
             "events": [{"event_id": question_id, "claim_generation": 1}],
         }
     )
-    settle(bob, "ack", resumed)
+    try_settle(bob, resumed, "ack")
     assert alice.claim()[0]["answer"]["status"] == "completed"
 
 
@@ -121,12 +113,12 @@ def test_answer_stays_through_retry_takeover_and_redrive_until_the_next_question
     ask(alice, start(ci, alice), bob)
     answer(bob)
     (event,) = alice.claim()
-    settle(alice, "release", event, error=ERROR, delay_seconds=0)
+    try_settle(alice, event, "release", error=ERROR, delay_seconds=0)
     assert alice.claim()[0]["answer"] == event["answer"]
     run_timers(world, 3600)
     (taken_over,) = alice.claim()
     assert taken_over["answer"] == event["answer"]
-    settle(alice, "reject", taken_over, **WHY)
+    try_settle(alice, taken_over, "reject", **WHY)
     redrive(world, admin, event["event_id"])
     (redriven,) = alice.claim()
     assert redriven["answer"] == event["answer"] | {"redriven": True}
@@ -140,10 +132,10 @@ def test_answer_follows_a_redriven_question(
     world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller, action: str | None
 ) -> None:
     question_id = ask(alice, event := start(ci, alice), bob)
-    settle(bob, "reject", bob.claim()[0], **WHY)
+    try_settle(bob, bob.claim()[0], "reject", **WHY)
     if action:
         fields = {"renew": {}, "release": {"delay_seconds": 600}, "reject": WHY}[action]
-        assert settle(alice, action, alice.claim()[0], **fields).status_code == 200
+        assert try_settle(alice, alice.claim()[0], action, **fields).status_code == 200
     redrive(world, admin, question_id)
     answer(bob, 42)
     if action:
@@ -161,9 +153,9 @@ def test_asker_waits_again_for_a_redriven_question(
 ) -> None:
     event = start(ci, alice)
     ids = {"question": ask(alice, event, bob), "asker": event["event_id"]}
-    settle(bob, "reject", bob.claim()[0], **WHY)
+    try_settle(bob, bob.claim()[0], "reject", **WHY)
     if "asker" in redrives:
-        settle(alice, "reject", alice.claim()[0], **WHY)
+        try_settle(alice, alice.claim()[0], "reject", **WHY)
     for name in redrives.split():
         redrive(world, admin, ids[name])
     assert alice.claim() == []
@@ -176,7 +168,7 @@ def test_late_end_of_an_earlier_question_does_not_end_the_wait(
     world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller
 ) -> None:
     first_id = ask(alice, start(ci, alice), bob)
-    settle(bob, "reject", bob.claim()[0], **WHY)
+    try_settle(bob, bob.claim()[0], "reject", **WHY)
     ask(alice, alice.claim()[0], bob, delay_seconds=3600)
     redrive(world, admin, first_id)
     answer(bob)
@@ -217,7 +209,7 @@ def test_cancellation_follows_a_chain_of_questions(alice: Caller, bob: Caller, c
     ask(bob, bob.claim()[0], alice)
     (last,) = alice.claim()
     ci.post(f"events/{event['event_id']}/cancel", WHY)
-    assert settle(alice, "renew", last).json["cancel_requested"]
+    assert try_settle(alice, last, "renew").json["cancel_requested"]
 
 
 @pytest.mark.parametrize("is_superseded", [True, False])
@@ -229,7 +221,7 @@ def test_unwanted_event_asks_nothing(
         ci.publish(alice, supersedes_key="pull")
     else:
         ci.post(f"events/{event['event_id']}/cancel", WHY)
-    released = settle(alice, "release", event, ask=build_ask(bob)).json
+    released = try_settle(alice, event, "release", ask=build_ask(bob)).json
     assert released == {"event_id": event["event_id"], "status": "cancelled", "not_before": None}
     assert bob.claim() == []
 
@@ -242,7 +234,7 @@ def test_event_that_asks_too_often_is_quarantined(
     for _ in range(2):
         ask(alice, alice.claim()[0], bob)
         answer(bob)
-    released = settle(alice, "release", alice.claim()[0], ask=build_ask(bob)).json
+    released = try_settle(alice, alice.claim()[0], "release", ask=build_ask(bob)).json
     assert released["status"] == "quarantined"
     assert "questions" in ci.get(f"events/{released['event_id']}").json["last_error"]["message"]
     assert bob.claim() == []
@@ -297,9 +289,11 @@ def test_invalid_question_names_its_field(
     alice: Caller, bob: Caller, ci: Caller, fields: dict[str, Any], pointer: str
 ) -> None:
     event = start(ci, alice)
-    assert pointers(settle(alice, "release", event, ask=build_ask(bob, **fields))) == [pointer]
-    assert pointers(settle(alice, "release", event, ask=build_ask(bob), error=ERROR)) == ["/ask"]
-    assert settle(alice, "ack", event).status_code == 200
+    assert pointers(try_settle(alice, event, "release", ask=build_ask(bob, **fields))) == [pointer]
+    assert pointers(try_settle(alice, event, "release", ask=build_ask(bob), error=ERROR)) == [
+        "/ask"
+    ]
+    assert try_settle(alice, event, "ack").status_code == 200
 
 
 @pytest.mark.parametrize("scope", ["claim", "publish"])
@@ -307,7 +301,7 @@ def test_asking_needs_both_scopes(
     world: World, alice: Caller, bob: Caller, ci: Caller, scope: str
 ) -> None:
     narrowed = world.narrowed(alice, verbs("main", scope))
-    assert settle(narrowed, "release", start(ci, alice), ask=build_ask(bob)).status_code == 403
+    assert try_settle(narrowed, start(ci, alice), "release", ask=build_ask(bob)).status_code == 403
     assert bob.claim() == []
 
 
@@ -336,7 +330,7 @@ def test_question_that_fails_in_a_batch_changes_nothing_else(
         "payload-too-large",
     ]
     assert results[3]["problem"]["recipients"] == ["nobody"]
-    assert [settle(alice, "ack", e).status_code for e in events] == [409, 200, 409, 200, 200]
+    assert [try_settle(alice, e, "ack").status_code for e in events] == [409, 200, 409, 200, 200]
 
 
 def test_claim_follows_a_question_in_the_same_request(alice: Caller, ci: Caller) -> None:
@@ -371,7 +365,7 @@ def test_answers_count_towards_the_size_of_a_claim(alice: Caller, bob: Caller, c
 
 
 def test_question_ends_an_outage(alice: Caller, bob: Caller, ci: Caller) -> None:
-    settle(alice, "release", start(ci, alice), outage=WHY)
+    try_settle(alice, start(ci, alice), "release", outage=WHY)
     ask(alice, alice.claim()[0], bob)
     assert ci.get(f"events/{ci.publish(alice)[0]['event_id']}").json["waiting_for"] == "agent"
 
@@ -382,7 +376,7 @@ def test_erasing_an_event_erases_all_its_questions(
     first_id = ask(alice, event := start(ci, alice), bob)
     answer(bob)
     for _ in range(MAX_TIMELINE_ENTRIES):
-        settle(alice, "release", alice.claim()[0])
+        try_settle(alice, alice.claim()[0], "release")
     second_id = ask(alice, alice.claim()[0], bob)
     erased = admin.post(f"admin/events/{event['event_id']}/erase", WHY).json
     assert erased["copies"] == [first_id, second_id]

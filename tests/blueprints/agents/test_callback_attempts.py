@@ -11,10 +11,10 @@ from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
     http,
-    problem,
     registered,
     run_relay_once,
 )
+from tests.blueprints.support.problems import problem
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, unknown_id, verbs
 

@@ -9,12 +9,11 @@ from tests.blueprints.support.callbacks import (
     SECRET,
     FakeReceiver,
     http,
-    problem,
     register,
     registered,
     right,
 )
-from tests.blueprints.support.problems import pointers
+from tests.blueprints.support.problems import pointers, problem
 from tests.support.world import Caller, World, unknown_id, verbs
 
 NEW_SECRET = "another secret, also of thirty-two bytes"

@@ -15,10 +15,10 @@ from restante.callbacks.secrets import CallbackSecrets
 from restante.models.callbacks import Callback
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante_server.jobs.callbacks import make_relay
-from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
-from tests.blueprints.support.callbacks import URL, http, problem, register, registered
+from tests.blueprints.console.support.callbacks import CallbackSetup
+from tests.blueprints.support.callbacks import URL, http, register, registered
+from tests.blueprints.support.problems import problem
 from tests.support.serving import SECRET_KEY
-from tests.support.world import World
 
 TOKEN = "Z2F0ZXdheS9wYXNzd29yZA/+=="
 HEADERS = {"Authorization": f"Basic {TOKEN}"}
@@ -31,32 +31,27 @@ RESERVED = [
 ]
 
 
-@pytest.fixture
-def setup(world: World) -> CallbackSetup:
-    return make_callback_setup(world)
-
-
-def deliver(setup: CallbackSetup) -> None:
-    state = setup.world.state
+def deliver(webhook: CallbackSetup) -> None:
+    state = webhook.world.state
     relay = make_relay(state.database, state.settings, state.challenger.egress)
     (lease,) = relay.acquire_leases(Capacity()).leases
     assert relay.run_lease(lease) == 1
 
 
-def patch(setup: CallbackSetup, callback_id: str, **fields: Any) -> Any:
-    return setup.agent.call("PATCH", f"A/callbacks/{callback_id}", json=fields).json
+def patch(webhook: CallbackSetup, callback_id: str, **fields: Any) -> Any:
+    return webhook.agent.call("PATCH", f"A/callbacks/{callback_id}", json=fields).json
 
 
 def test_every_request_has_the_header_and_nothing_else_shows_its_value(
-    setup: CallbackSetup, caplog: pytest.LogCaptureFixture
+    webhook: CallbackSetup, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    receiver, created = setup.outside.receiver, register(setup.agent, HEADERS)
+    receiver, created = webhook.outside.receiver, register(webhook.agent, HEADERS)
     callback_id = created.json["callback_id"]
     assert created.json["header_names"] == ["Authorization"]
-    approval_page = setup.page(callback_id)
+    approval_page = webhook.page(callback_id)
     assert "Add the header Authorization" in approval_page
-    setup.does(callback_id, "approve")
+    webhook.does(callback_id, "approve")
 
     def echo(_body: Any) -> bytes:
         request = receiver.requests[-1].decode()
@@ -64,28 +59,28 @@ def test_every_request_has_the_header_and_nothing_else_shows_its_value(
         return http(body, status=422, fields="Restante-Outcome: release\r\n")
 
     receiver.answering = echo
-    event_id = setup.publish()
-    deliver(setup)
-    setup.page(callback_id)
-    form_key = setup.admin.page.all("input", name="form_key")[0].attributes["value"]
-    setup.admin.post(
-        f"/callbacks/{callback_id}/test", {"csrf": setup.admin.token(), "form_key": form_key}
+    event_id = webhook.publish()
+    deliver(webhook)
+    webhook.page(callback_id)
+    form_key = webhook.admin.page.all("input", name="form_key")[0].attributes["value"]
+    webhook.admin.post(
+        f"/callbacks/{callback_id}/test", {"csrf": webhook.admin.token(), "form_key": form_key}
     )
     assert [LINE in request for request in receiver.requests] == [True] * 3
 
-    paths = (setup.open_latest_attempt(callback_id), f"/events/{event_id}")
-    pages = [setup.admin.get(path).text for path in paths]
+    paths = (webhook.open_latest_attempt(callback_id), f"/events/{event_id}")
+    pages = [webhook.admin.get(path).text for path in paths]
     assert all("****" in page for page in pages)
     tables = Callback.metadata.sorted_tables
-    rows = setup.world.state.database.run(
+    rows = webhook.world.state.database.run(
         lambda s: [tuple(row) for table in tables for row in s.execute(select(table))]
     )
     logs = [vars(record) for record in caplog.records]
-    responses = [created.text, setup.agent.get("A/callbacks").text]
+    responses = [created.text, webhook.agent.get("A/callbacks").text]
     assert TOKEN[:16] not in repr([approval_page, pages, rows, logs, responses])
 
 
-def test_invalid_headers_are_refused_before_any_request(setup: CallbackSetup) -> None:
+def test_invalid_headers_are_refused_before_any_request(webhook: CallbackSetup) -> None:
     cases: list[Any] = [
         *({name: TOKEN} for name in RESERVED),
         *(
@@ -99,15 +94,15 @@ def test_invalid_headers_are_refused_before_any_request(setup: CallbackSetup) ->
         {f"X-Key-{number}": TOKEN for number in range(6)},
     ]
     for headers in cases:
-        response = register(setup.agent, headers)
+        response = register(webhook.agent, headers)
         assert problem(response) == (422, "validation-error"), headers
         assert response.json["errors"][0]["pointer"].startswith("/headers")
         assert TOKEN[:16] not in response.text
-    assert setup.outside.receiver.addresses == []
-    assert setup.agent.get("A/callbacks").json["callbacks"] == []
+    assert webhook.outside.receiver.addresses == []
+    assert webhook.agent.get("A/callbacks").json["callbacks"] == []
 
 
-def test_headers_of_common_gateways_are_accepted(setup: CallbackSetup) -> None:
+def test_headers_of_common_gateways_are_accepted(webhook: CallbackSetup) -> None:
     names = [
         "CF-Access-Client-Id",
         "CF-Access-Client-Secret",
@@ -115,38 +110,42 @@ def test_headers_of_common_gateways_are_accepted(setup: CallbackSetup) -> None:
         "Authorization",
         "api_key",
     ]
-    assert register(setup.agent, dict.fromkeys(names, TOKEN)).json["header_names"] == sorted(names)
+    assert register(webhook.agent, dict.fromkeys(names, TOKEN)).json["header_names"] == sorted(
+        names
+    )
 
 
-def test_only_a_new_url_drops_the_headers(setup: CallbackSetup) -> None:
-    requests = setup.outside.receiver.requests
-    callback_id = registered(setup.agent, gateway_headers=HEADERS)
-    assert patch(setup, callback_id, url=URL, mode="notify")["header_names"] == ["Authorization"]
-    assert patch(setup, callback_id, url=f"{URL}/2")["header_names"] == []
-    assert patch(setup, callback_id, url=URL, headers=HEADERS)["header_names"] == ["Authorization"]
+def test_only_a_new_url_drops_the_headers(webhook: CallbackSetup) -> None:
+    requests = webhook.outside.receiver.requests
+    callback_id = registered(webhook.agent, gateway_headers=HEADERS)
+    assert patch(webhook, callback_id, url=URL, mode="notify")["header_names"] == ["Authorization"]
+    assert patch(webhook, callback_id, url=f"{URL}/2")["header_names"] == []
+    assert patch(webhook, callback_id, url=URL, headers=HEADERS)["header_names"] == [
+        "Authorization"
+    ]
     assert [LINE in request for request in requests] == [True, True, False, True]
-    setup.agent.call("DELETE", f"A/callbacks/{callback_id}")
-    assert setup.row(callback_id).headers_encrypted is None
+    webhook.agent.call("DELETE", f"A/callbacks/{callback_id}")
+    assert webhook.row(callback_id).headers_encrypted is None
 
 
-def test_new_headers_and_timeout_apply_without_another_approval(setup: CallbackSetup) -> None:
-    callback_id = setup.approve_new()
-    assert patch(setup, callback_id, headers=HEADERS)["timeout_seconds"] == 60
-    assert patch(setup, callback_id, timeout_seconds=600)["status"] == "active"
+def test_new_headers_and_timeout_apply_without_another_approval(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new()
+    assert patch(webhook, callback_id, headers=HEADERS)["timeout_seconds"] == 60
+    assert patch(webhook, callback_id, timeout_seconds=600)["status"] == "active"
     for seconds in (0, 601):
-        (error,) = patch(setup, callback_id, timeout_seconds=seconds)["errors"]
+        (error,) = patch(webhook, callback_id, timeout_seconds=seconds)["errors"]
         assert error["pointer"] == "/timeout_seconds"
-    setup.respond_with(200)
-    setup.publish()
-    deliver(setup)
-    assert b"\r\nRestante-Timeout: 600" + LINE in setup.outside.receiver.requests[-1]
-    assert patch(setup, callback_id, headers={})["header_names"] == []
+    webhook.respond_with(200)
+    webhook.publish()
+    deliver(webhook)
+    assert b"\r\nRestante-Timeout: 600" + LINE in webhook.outside.receiver.requests[-1]
+    assert patch(webhook, callback_id, headers={})["header_names"] == []
 
 
-def test_headers_survive_a_new_secret_key(setup: CallbackSetup) -> None:
-    registered(setup.agent, gateway_headers=HEADERS)
+def test_headers_survive_a_new_secret_key(webhook: CallbackSetup) -> None:
+    registered(webhook.agent, gateway_headers=HEADERS)
     (target,) = (item for item in ENCRYPTED_COLUMNS if item.column is Callback.headers_encrypted)
-    new_key, run = SECRET_KEY[::-1], setup.world.state.database.run
+    new_key, run = SECRET_KEY[::-1], webhook.world.state.database.run
     run(lambda s: reencrypt_batch(s, target, secret_keys=[new_key, SECRET_KEY]))
     hook = run(lambda s: s.scalars(select(Callback)).one())
     assert CallbackSecrets([new_key]).read_headers(hook) == HEADERS

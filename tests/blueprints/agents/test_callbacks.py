@@ -19,12 +19,11 @@ from tests.blueprints.support.callbacks import (
     Receiver,
     call_out_to,
     http,
-    problem,
     register,
     registered,
     right,
 )
-from tests.blueprints.support.problems import pointers
+from tests.blueprints.support.problems import pointers, problem
 from tests.support.world import Caller, World, verbs
 
 

@@ -7,11 +7,8 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.blueprints.support.memory import put_memory
 from tests.support.world import Caller, World
-
-
-def put(caller: Caller, key: str, value: Any, **kwargs: Any) -> Any:
-    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **kwargs)
 
 
 def test_value_is_returned_byte_for_byte(alice: Caller) -> None:
@@ -37,12 +34,12 @@ def test_value_is_returned_byte_for_byte(alice: Caller) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [None, 0, False, "", [], {}, 1.5, "text", [1, {"a": None}]])
 def test_any_json_value_can_be_stored(alice: Caller, value: Any) -> None:
-    assert put(alice, "k", value).json["value"] == value
+    assert put_memory(alice, "k", value).json["value"] == value
     assert alice.get("A/memory/main/k").json["value"] == value
 
 
 def test_null_value_differs_from_a_deleted_key(alice: Caller) -> None:
-    put(alice, "k", None)
+    put_memory(alice, "k", None)
     assert alice.get("A/memory/main/k").status_code == 200
     gone = alice.call("DELETE", "A/memory/main/k")
     assert (gone.status_code, gone.json["value"], gone.json["deleted"]) == (200, None, True)
@@ -53,7 +50,7 @@ def test_null_value_differs_from_a_deleted_key(alice: Caller) -> None:
 
 
 def test_patch_merges_into_the_value(alice: Caller) -> None:
-    put(alice, "k", {"a": 1, "b": {"c": 2}})
+    put_memory(alice, "k", {"a": 1, "b": {"c": 2}})
     body = '{"merge":{"a":null,"b":{"d":3.10}}}'
     merged = alice.call("PATCH", "A/memory/main/k", data=body, content_type="application/json")
     assert '"value":{"b":{"c":2,"d":3.10}}' in merged.text
@@ -83,25 +80,25 @@ def test_invalid_write_body_returns_422(
 
 
 def test_conditional_write_with_wrong_version_returns_412(alice: Caller) -> None:
-    first = put(alice, "k", 1, headers={"If-None-Match": "*"})
+    first = put_memory(alice, "k", 1, headers={"If-None-Match": "*"})
     assert first.status_code == 200
     tag = first.headers["ETag"]
-    assert put(alice, "k", 2, headers={"If-Match": tag}).json["version"] == 2
+    assert put_memory(alice, "k", 2, headers={"If-Match": tag}).json["version"] == 2
     refused = [
-        put(alice, "k", 3, headers={"If-Match": tag}),
-        put(alice, "k", 3, headers={"If-None-Match": "*"}),
-        put(alice, "k", 3, headers={"If-Match": 'W/"2"'}),
-        put(alice, "k", 3, headers={"If-Match": '"other"'}),
+        put_memory(alice, "k", 3, headers={"If-Match": tag}),
+        put_memory(alice, "k", 3, headers={"If-None-Match": "*"}),
+        put_memory(alice, "k", 3, headers={"If-Match": 'W/"2"'}),
+        put_memory(alice, "k", 3, headers={"If-Match": '"other"'}),
         alice.call("DELETE", "A/memory/main/k", headers={"If-Match": tag}),
         alice.call("PATCH", "A/memory/main/k", json={"merge": {}}, headers={"If-Match": tag}),
     ]
     for response in refused:
         assert (response.status_code, response.json["type"]) == (412, "/problems/version-conflict")
         assert response.json["current_version"] == 2
-    absent = put(alice, "l", 1, headers={"If-Match": "*"})
+    absent = put_memory(alice, "l", 1, headers={"If-Match": "*"})
     assert (absent.status_code, absent.json["current_version"]) == (412, None)
-    assert put(alice, "k", 3, headers={"If-Match": '"1", "2"'}).json["version"] == 3
-    assert put(alice, "k", 4, headers={"If-Match": "*"}).json["version"] == 4
+    assert put_memory(alice, "k", 3, headers={"If-Match": '"1", "2"'}).json["version"] == 3
+    assert put_memory(alice, "k", 4, headers={"If-Match": "*"}).json["version"] == 4
 
 
 @pytest.mark.parametrize(
@@ -115,13 +112,13 @@ def test_conditional_write_with_wrong_version_returns_412(alice: Caller) -> None
     ],
 )
 def test_malformed_precondition_returns_422(alice: Caller, headers: dict[str, str]) -> None:
-    response = put(alice, "k", 1, headers=headers)
+    response = put_memory(alice, "k", 1, headers=headers)
     assert response.status_code == 422
     assert response.json["errors"][0]["pointer"] in headers
 
 
 def test_get_with_matching_etag_returns_304(alice: Caller) -> None:
-    put(alice, "k", 1)
+    put_memory(alice, "k", 1)
     for known in ('"1"', 'W/"1"', '"0", "1"', "*"):
         response = alice.get("A/memory/main/k", headers={"If-None-Match": known})
         assert (response.status_code, response.data, response.headers["ETag"]) == (304, b"", '"1"')
@@ -170,15 +167,15 @@ def test_put_without_a_key_returns_404(alice: Caller) -> None:
 
 
 def test_oversized_value_returns_413(alice: Caller) -> None:
-    response = put(alice, "k", "x" * (256 * 1024))
+    response = put_memory(alice, "k", "x" * (256 * 1024))
     assert (response.status_code, response.json["type"]) == (413, "/problems/payload-too-large")
     assert response.json["limit_bytes"] == 256 * 1024
-    assert put(alice, "k", "x" * (256 * 1024 - 2)).status_code == 200
+    assert put_memory(alice, "k", "x" * (256 * 1024 - 2)).status_code == 200
 
 
 def test_list_returns_changes_after_a_revision(world: World, alice: Caller) -> None:
     for key in ("a", "b", "c"):
-        put(alice, key, key)
+        put_memory(alice, key, key)
     alice.call("DELETE", "A/memory/main/a")
     first = alice.get("A/memory?limit=2").json
     assert [e["key"] for e in first["entries"]] == ["b", "c"]
@@ -200,7 +197,7 @@ def test_write_runs_the_expected_sql_statements(
     world: World, alice: Caller, record_statements: Any
 ) -> None:
     """A write by another agent also inserts an event into the owner's inbox."""
-    put(alice, "k", 1)
+    put_memory(alice, "k", 1)
     bob = world.agent("acme", "bob", ["agent:main:peer_memory"])
     bob.call("PUT", f"agents/{alice.id}/memory/main/k", json={"value": 1})
 
@@ -208,7 +205,7 @@ def test_write_runs_the_expected_sql_statements(
         return [f"{s.split()[0]} {t}" for s in seen for t in _first_table(s)]
 
     with record_statements() as own:
-        put(alice, "k", 2)
+        put_memory(alice, "k", 2)
     assert tables(own) == [
         "SELECT restante_agent_memory",
         "SELECT restante_memory_entry",

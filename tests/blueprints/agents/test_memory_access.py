@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
 from urllib.parse import quote
 
 import pytest
 
+from tests.blueprints.support.memory import put_memory
 from tests.support.world import Caller, World, unknown_id, verbs
-
-
-def put(caller: Caller, key: str, value: Any, **kwargs: Any) -> Any:
-    return caller.call("PUT", f"A/memory/main/{quote(key)}", json={"value": value}, **kwargs)
 
 
 def test_write_by_another_principal_notifies_the_agent(world: World, alice: Caller) -> None:
@@ -21,7 +17,7 @@ def test_write_by_another_principal_notifies_the_agent(world: World, alice: Call
     assert bob.call("PUT", path, json={"value": 1}).json["version"] == 1
     assert scribe.call("PATCH", path, json={"merge": {"a": 1}}).json["version"] == 2
     assert scribe.call("DELETE", path).json["version"] == 3
-    put(alice, "own", 1)
+    put_memory(alice, "own", 1)
     alice.call("PUT", "A/memory/main/own?notify=true", json={"value": 2})
     events = alice.get("A/inbox").json["events"]
     assert [(e["type"], e["producer"]["id"], e["payload"]) for e in events] == [
@@ -77,11 +73,11 @@ def test_notify_without_read_access_returns_422(world: World) -> None:
     writer = world.agent("acme", "writer", verbs("main", "memory"))
     response = writer.call("PUT", "A/memory/main/k?notify=true", json={"value": 1})
     assert (response.status_code, response.json["type"]) == (422, "/problems/recipient-refused")
-    assert put(writer, "k", 1).json["version"] == 1
+    assert put_memory(writer, "k", 1).json["version"] == 1
 
 
 def test_only_the_owner_can_read_memory(world: World, alice: Caller, bob: Caller) -> None:
-    put(alice, "k", 1)
+    put_memory(alice, "k", 1)
     scribe = world.service("acme", "scribe", ["tenant:memory:write"])
     for path in ("memory/main/k", "memory", "state"):
         for caller in (bob, scribe):
@@ -109,7 +105,7 @@ def test_malformed_project_slug_returns_403(alice: Caller, slug: str) -> None:
 
 def test_peer_memory_does_not_cover_own_memory(world: World) -> None:
     peer = world.agent("acme", "peer", verbs("main", "read", "peer_memory"))
-    response = put(peer, "k", 1)
+    response = put_memory(peer, "k", 1)
     assert (response.status_code, response.json["required_scope"]) == (403, "agent:main:memory")
 
 
@@ -124,7 +120,7 @@ def test_writer_without_read_access_never_sees_the_value(world: World, who: str)
             owner, ["agent:main:memory", "agent:other:read"]
         ),
     }[who]()
-    put(owner, "k", {"api_key": "s3cret", "padding": "x" * 200_000})
+    put_memory(owner, "k", {"api_key": "s3cret", "padding": "x" * 200_000})
     path = f"agents/{owner.id}/memory/main/k"
     responses = [
         writer.call("PATCH", path, json={"merge": {}}),
@@ -141,6 +137,6 @@ def test_writer_without_read_access_never_sees_the_value(world: World, who: str)
 
 
 def test_owner_with_read_access_gets_the_merged_value(alice: Caller) -> None:
-    put(alice, "k", {"a": 1})
+    put_memory(alice, "k", {"a": 1})
     response = alice.call("PATCH", "A/memory/main/k", json={"merge": {"b": 2}})
     assert response.json["value"] == {"a": 1, "b": 2}

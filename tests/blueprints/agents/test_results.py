@@ -9,6 +9,7 @@ from werkzeug.test import TestResponse
 
 from restante.context import PAGE_BYTES
 from tests.blueprints.support.assignments import assign
+from tests.blueprints.support.events import post_text
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 
@@ -28,10 +29,6 @@ RESULTS = [
     '[ 1, {"result": null} ]',
     LARGEST,
 ]
-
-
-def post_text(caller: Caller, path: str, text: str) -> TestResponse:
-    return caller.post(path, data=text, content_type="application/json")
 
 
 def named_ack(event_id: str, result: str) -> str:

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.listing import list_entries
-from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.problems import problem
 from tests.support.signer import number, public_jwk
 from tests.support.vectors import rfc9421 as vectors
 from tests.support.world import Caller, World, verbs
@@ -64,10 +64,10 @@ def test_token_older_than_a_minute_cannot_create_a_key(world: World, alice: Call
     world.pass_time(59)
     assert alice.post("A/signing-keys", {}).status_code == 201
     world.pass_time(2)
-    assert status_and_slug(alice.post("A/signing-keys", {})) == (403, "token-too-old")
+    assert problem(alice.post("A/signing-keys", {})) == (403, "token-too-old")
     jwk = public_jwk(KEYS["ed25519"]())
     refused = alice.post("A/signing-keys", {"public_jwk": jwk})
-    assert status_and_slug(refused) == (403, "token-too-old")
+    assert problem(refused) == (403, "token-too-old")
 
 
 def test_credential_gets_the_same_shared_key_for_half_a_day(
@@ -90,7 +90,7 @@ def test_only_a_fifth_public_key_returns_409(alice: Caller, bob: Caller) -> None
     *bodies, fifth = ({"public_jwk": public_jwk(KEYS["ed25519"]())} for _ in range(5))
     created = [alice.post("A/signing-keys", body).json["key_id"] for body in bodies]
     assert [alice.post("A/signing-keys", body).json["key_id"] for body in bodies] == created
-    assert status_and_slug(alice.post("A/signing-keys", fifth)) == (409, "too-many-keys")
+    assert problem(alice.post("A/signing-keys", fifth)) == (409, "too-many-keys")
     assert alice.post("A/signing-keys", {}).status_code == 201
     assert bob.post("A/signing-keys", fifth).status_code == 201
     assert alice.call("DELETE", f"A/signing-keys/{created[0]}").status_code == 200
@@ -99,7 +99,7 @@ def test_only_a_fifth_public_key_returns_409(alice: Caller, bob: Caller) -> None
 
 def test_key_creation_rejects_an_idempotency_key(alice: Caller) -> None:
     response = alice.post("A/signing-keys", {}, headers={"Idempotency-Key": "once"})
-    assert status_and_slug(response) == (422, "validation-error")
+    assert problem(response) == (422, "validation-error")
     assert response.json["errors"][0]["pointer"] == "Idempotency-Key"
     assert alice.get("A/signing-keys").json["keys"] == []
 
@@ -113,7 +113,7 @@ def test_other_principals_cannot_access_signing_keys(
     for other in (bob, rival):
         for name in (key_id, "key_" + "0" * 32, "nonsense"):
             response = other.call("DELETE", f"A/signing-keys/{name}")
-            assert status_and_slug(response) == (404, "not-found")
+            assert problem(response) == (404, "not-found")
         assert other.get(f"/api/v1/agents/{alice.id}/signing-keys").status_code == 404
     assert ci.post(f"/api/v1/agents/{ci.id}/signing-keys", {}).status_code == 404
     assert len(alice.get("A/signing-keys").json["keys"]) == 1
@@ -165,7 +165,7 @@ REFUSED: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("why", REFUSED)
 def test_weak_published_or_malformed_key_returns_422(alice: Caller, why: str) -> None:
     response = alice.post("A/signing-keys", {"public_jwk": REFUSED[why]})
-    assert status_and_slug(response) == (422, "validation-error")
+    assert problem(response) == (422, "validation-error")
     assert response.json["errors"][0]["pointer"] == "/public_jwk"
     assert alice.get("A/signing-keys").json["keys"] == []
 

@@ -6,13 +6,10 @@ import pytest
 from flask import Flask
 from werkzeug.routing import Rule
 
-from app import create_app
 from blueprints.api_common.auth import RESOURCE_METADATA_PATH, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante_server.config import Settings
 from tests.blueprints.support.all_routes import PUBLIC_RULES
 from tests.blueprints.support.route_requests import A2A, token_rules
-from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World, unknown_id, verbs
 
 SHARED = {
@@ -23,12 +20,6 @@ SHARED = {
     ),
 }
 """Agent routes that other principals of the tenant may call."""
-
-
-@pytest.fixture(scope="module")
-def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
-    folder = tmp_path_factory.mktemp("access")
-    return create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
 
 
 def build_path(rule: Rule, agent_id: str, event_id: str) -> str:

@@ -9,7 +9,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.assignments import settle_next
+from tests.blueprints.support.events import settle_next
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")

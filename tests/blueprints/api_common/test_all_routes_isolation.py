@@ -34,11 +34,6 @@ PROJECT_WIDE_ROUTES = {
 
 
 @pytest.fixture
-def home(world: World) -> Resources:
-    return create_resources(world, "acme", "alice")
-
-
-@pytest.fixture
 def neighbour(world: World) -> Resources:
     return create_resources(world, "acme", "bob")
 

@@ -11,7 +11,7 @@ from restante.ids import Prefix, decode_id
 from restante.models.accounts import GrantedScope
 from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.blueprints.support.bad_tokens import bad_credentials, remove_key
-from tests.blueprints.support.resources import Resources, create_resources
+from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import (
     ALL_TENANT,
     ALL_VERBS,
@@ -21,11 +21,6 @@ from tests.blueprints.support.route_requests import (
 )
 from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.support.world import Caller, World, verbs
-
-
-@pytest.fixture
-def home(world: World) -> Resources:
-    return create_resources(world, "acme", "alice")
 
 
 def assert_problem(response: Any, status: int, slug: str, what: object) -> None:

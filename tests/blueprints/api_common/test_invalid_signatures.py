@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.problems import status_and_slug
-from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
+from tests.blueprints.support.problems import problem
+from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, signed
 from tests.support.signer import Signer
 from tests.support.world import Caller, World, unknown_id
 
@@ -16,11 +16,6 @@ from tests.support.world import Caller, World, unknown_id
 @pytest.fixture
 def settings() -> dict[str, object]:
     return {"public_url": f"https://{AUTHORITY}"}
-
-
-@pytest.fixture
-def signer(alice: Caller) -> Signer:
-    return create_signer(alice)
 
 
 NOW = int(time.time())
@@ -94,7 +89,7 @@ def test_invalid_signature_is_rejected_with_its_problem_type(
     options, expected = REFUSED[why]
     bob.publish(alice)
     response = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, **options)
-    assert "{} {}".format(*status_and_slug(response)) == expected
+    assert "{} {}".format(*problem(response)) == expected
     if " signature-" in expected:
         assert response.headers["WWW-Authenticate"].startswith("Bearer ")
         assert "error=" not in response.headers["WWW-Authenticate"]
@@ -108,16 +103,16 @@ def test_first_failing_check_is_reported(world: World, alice: Caller, signer: Si
     """The order is token, headers, key, signature, digest, nonce, scope."""
 
     def ask(method: str = "GET", path: str = "A/inbox/stats", **how: Any) -> str:
-        return status_and_slug(signed(alice, signer, method, path, **how))[1]
+        return problem(signed(alice, signer, method, path, **how))[1]
 
     wrong_token = {"fields": {"Authorization": "Bearer nonsense", "Signature": "x"}}
     assert ask(**wrong_token) == "unauthenticated"
     unknown = Signer(unknown_id("key"), "x", AUTHORITY)
     late = signed(alice, unknown, "GET", "A/inbox/stats", created=NOW - 1000)
-    assert status_and_slug(late)[1] == "signature-expired"
+    assert problem(late)[1] == "signature-expired"
     forged = {"Signature": "sig1=:AAAA:"}
     unknown_and_forged = signed(alice, unknown, "GET", "A/inbox/stats", fields=forged)
-    assert status_and_slug(unknown_and_forged)[1] == "signature-unknown-key"
+    assert problem(unknown_and_forged)[1] == "signature-unknown-key"
     assert ask(fields=forged, sent={"data": b"x"}) == "signature-invalid"
     signed(alice, signer, "GET", "A/inbox/stats", nonce="a-nonce-to-be-replayed")
     assert ask(nonce="a-nonce-to-be-replayed", sent={"data": b"x"}) == "digest-mismatch"

@@ -13,7 +13,7 @@ from werkzeug.test import TestResponse
 from blueprints.api_common import auth
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.storage import transaction
-from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
 from tests.support.world import Caller, World
 
@@ -73,7 +73,7 @@ def test_claim_without_events_cannot_be_replayed(
 ) -> None:
     assert send(body).status_code == status
     alice.publish(alice)
-    assert status_and_slug(send(body)) == REPLAYED
+    assert problem(send(body)) == REPLAYED
     assert len(alice.claim()) == 1
 
 
@@ -89,14 +89,14 @@ def test_failed_commit_is_reported_and_cannot_be_replayed(
     send: Send, intercept: Intercept, error: type[Exception], slug: str, *, commits: bool
 ) -> None:
     intercept(transaction, "commit", partial(fail, error, commits=commits))
-    assert status_and_slug(send(CLAIM)) == (503, slug)
-    assert status_and_slug(send(CLAIM)) == REPLAYED
+    assert problem(send(CLAIM)) == (503, slug)
+    assert problem(send(CLAIM)) == REPLAYED
 
 
 def test_retried_transaction_stores_the_nonce_again(send: Send, intercept: Intercept) -> None:
     intercept(transaction, "commit", partial(fail, transaction.RetryTransaction))
     assert send(CLAIM).status_code == 200
-    assert status_and_slug(send(CLAIM)) == REPLAYED
+    assert problem(send(CLAIM)) == REPLAYED
 
 
 def test_retried_transaction_checks_the_expiry_again(
@@ -109,7 +109,7 @@ def test_retried_transaction_checks_the_expiry_again(
         raise transaction.RetryTransaction
 
     intercept(transaction, "commit", stall)
-    assert status_and_slug(send(CLAIM)) == (401, "signature-expired")
+    assert problem(send(CLAIM)) == (401, "signature-expired")
 
 
 def test_request_counts_as_the_replay_if_a_copy_ran_after_its_rollback(
@@ -122,7 +122,7 @@ def test_request_counts_as_the_replay_if_a_copy_ran_after_its_rollback(
 
     intercept(transaction, "commit", partial(fail, Overloaded))
     intercept(auth, "use_up_nonce", let_copy_run)
-    assert status_and_slug(send(CLAIM)) == REPLAYED
+    assert problem(send(CLAIM)) == REPLAYED
 
 
 def test_only_one_of_concurrent_copies_claims(alice: Caller, send: Send) -> None:

@@ -20,7 +20,7 @@ from restante.models.accounts import Tenant
 from restante.models.auth import Credential
 from restante.operations import epochs
 from restante.storage.clock import database_now
-from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, JSON, create_signer, signed
 from tests.support.signer import Signer, public_jwk
 from tests.support.world import Caller, World, unknown_id, verbs
@@ -31,11 +31,6 @@ pytestmark = pytest.mark.quick
 @pytest.fixture
 def settings() -> dict[str, object]:
     return {"public_url": f"https://{AUTHORITY}"}
-
-
-@pytest.fixture
-def signer(alice: Caller) -> Signer:
-    return create_signer(alice)
 
 
 def require(world: World, *, wanted: bool = True) -> None:
@@ -98,14 +93,14 @@ def test_extra_components_in_any_order_are_verified(alice: Caller, signer: Signe
         fields={"Content-Type": "text/plain"},
         **options,
     )
-    assert status_and_slug(other) == (401, "signature-invalid")
+    assert problem(other) == (401, "signature-invalid")
 
 
 def test_nonce_is_single_use_per_key(alice: Caller, bob: Caller, signer: Signer) -> None:
     nonce = "the-same-nonce-again"
     assert signed(alice, signer, "GET", "A/inbox/stats", nonce=nonce).status_code == 200
     again = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, nonce=nonce)
-    assert status_and_slug(again) == (401, "signature-nonce-replayed")
+    assert problem(again) == (401, "signature-nonce-replayed")
     assert signed(alice, signer, "DELETE", f"A/signing-keys/{signer.key_id}").status_code == 200
     assert (
         signed(alice, create_signer(alice), "GET", "A/inbox/stats", nonce=nonce).status_code == 200
@@ -117,11 +112,11 @@ def test_rejected_signature_does_not_consume_its_nonce(alice: Caller, signer: Si
     nonce = "to-be-used-in-a-moment"
     forged = {"fields": {"Signature": "sig1=:AAAA:"}}
     refused = signed(alice, signer, "GET", "A/inbox/stats", nonce=nonce, **forged)
-    assert status_and_slug(refused) == (401, "signature-invalid")
+    assert problem(refused) == (401, "signature-invalid")
     swapped = signed(
         alice, signer, "POST", "A/inbox/claim", CLAIM, nonce=nonce, sent={"data": b"{}"}
     )
-    assert status_and_slug(swapped) == (400, "digest-mismatch")
+    assert problem(swapped) == (400, "digest-mismatch")
     assert signed(alice, signer, "GET", "A/inbox/stats", nonce=nonce).status_code == 200
 
 
@@ -130,7 +125,7 @@ def test_failed_request_consumes_its_nonce(alice: Caller, signer: Signer) -> Non
     first = signed(alice, signer, "POST", "A/inbox/claim", b'{"limit": 0}', nonce=nonce)
     assert first.status_code == 422
     second = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, nonce=nonce)
-    assert status_and_slug(second) == (401, "signature-nonce-replayed")
+    assert problem(second) == (401, "signature-nonce-replayed")
 
 
 def test_keys_of_other_principals_look_unknown(
@@ -146,7 +141,7 @@ def test_keys_of_other_principals_look_unknown(
     ]
     responses.append(signed(ci, signer, "GET", "/api/v1/events?correlation_id=x"))
     for response in responses:
-        assert status_and_slug(response) == (401, "signature-unknown-key")
+        assert problem(response) == (401, "signature-unknown-key")
         assert response.json["detail"] == responses[0].json["detail"]
 
 
@@ -154,7 +149,7 @@ def test_deleted_key_is_rejected_at_once(alice: Caller, signer: Signer) -> None:
     assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
     signed(alice, signer, "DELETE", f"A/signing-keys/{signer.key_id}")
     gone = signed(alice, signer, "GET", "A/inbox/stats")
-    assert status_and_slug(gone) == (401, "signature-unknown-key")
+    assert problem(gone) == (401, "signature-unknown-key")
 
 
 def test_revoking_a_credential_revokes_its_signing_keys(
@@ -171,7 +166,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
         session.execute(update(Credential).where(mine).values(revoked_at=database_now(session)))
 
     world.state.database.run(revoke)
-    assert status_and_slug(signed(other, signer, "GET", "A/inbox/stats")) == (
+    assert problem(signed(other, signer, "GET", "A/inbox/stats")) == (
         401,
         "signature-unknown-key",
     )
@@ -184,7 +179,7 @@ def test_key_that_cannot_be_decrypted_is_unknown(
 ) -> None:
     world.state.authenticator.signing_keys = SigningKeys(["another secret key than that of before"])
     response = signed(alice, signer, "GET", "A/inbox/stats")
-    assert status_and_slug(response) == (401, "signature-unknown-key")
+    assert problem(response) == (401, "signature-unknown-key")
 
 
 def test_required_signatures_apply_to_agent_writes(
@@ -193,10 +188,10 @@ def test_required_signatures_apply_to_agent_writes(
     require(world)
     for method, path in (("POST", "A/inbox/claim"), ("DELETE", f"A/signing-keys/{signer.key_id}")):
         response = alice.call(method, path, data=CLAIM, headers=JSON)
-        assert status_and_slug(response) == (401, "signature-missing")
+        assert problem(response) == (401, "signature-missing")
         assert "content-digest" in response.headers["Accept-Signature"]
     absent = f"/api/v1/agents/{unknown_id('agt')}/inbox/claim"
-    assert status_and_slug(alice.post(absent, {})) == (401, "signature-missing")
+    assert problem(alice.post(absent, {})) == (401, "signature-missing")
     # Reads, services and signing key creation need no signature.
     assert alice.get("A/inbox").status_code == 200
     sent = {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}
@@ -208,9 +203,9 @@ def test_required_signatures_apply_to_agent_writes(
 def test_optional_signature_is_still_verified(alice: Caller, signer: Signer) -> None:
     forged = {"fields": {"Signature": "sig1=:AAAA:"}}
     response = signed(alice, signer, "POST", "A/signing-keys", b"{}", **forged)
-    assert status_and_slug(response) == (401, "signature-invalid")
+    assert problem(response) == (401, "signature-invalid")
     stream = signed(alice, signer, "GET", "A/subscribe", **forged)
-    assert status_and_slug(stream) == (401, "signature-invalid")
+    assert problem(stream) == (401, "signature-invalid")
     assert signed(alice, signer, "HEAD", "A/subscribe").status_code == 200
 
 
@@ -250,6 +245,6 @@ def test_signatures_from_before_a_restore_count_as_replayed(
     assert signed(alice, signer, "GET", "A/inbox/stats", created=earlier).status_code == 200
     world.state.database.run(epochs.begin)
     before = signed(alice, signer, "GET", "A/inbox/stats", created=earlier)
-    assert status_and_slug(before) == (401, "signature-nonce-replayed")
+    assert problem(before) == (401, "signature-nonce-replayed")
     after = signed(alice, signer, "GET", "A/inbox/stats", created=int(time.time()) + 2)
     assert after.status_code == 200

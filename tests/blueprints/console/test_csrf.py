@@ -20,7 +20,7 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.console.support.logins import device
 from tests.blueprints.support.all_routes import CONSOLE, list_rules, placeholder_url
-from tests.blueprints.support.side_effects import dump_tables
+from tests.support.databases.markers import dump_tables
 from tests.support.world import World, verbs
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
@@ -29,11 +29,11 @@ UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
 def test_htmx_request_needs_a_csrf_token(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
-    before = dump_tables(world, "restante_audit_entry", "restante_audit_chain")
+    before = dump_tables(world.state.database, "audit_entry", "audit_chain")
     form = {"user_code": waiting.user_code, "same": "yes"}
     response = browser.post("/device/approve", form, headers={"HX-Request": "true"})
     assert (response.status_code, response.mimetype) == (403, "text/html")
-    assert dump_tables(world, "restante_audit_entry", "restante_audit_chain") == before
+    assert dump_tables(world.state.database, "audit_entry", "audit_chain") == before
     assert actions(world)[-1] == ("request.refuse", "refused")
 
 
@@ -96,9 +96,7 @@ def test_every_unsafe_route_requires_a_token(world: World) -> None:
     tried = 0
     for rule, method in list_rules(world, *UNSAFE):
         access = find_access(world.app.view_functions[rule.endpoint])
-        before = dump_tables(
-            world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
-        )
+        before = dump_tables(world.state.database, "audit_entry", "audit_chain", "failed_attempt")
         response = browser.ask(method, placeholder_url(rule))
         if rule.endpoint.startswith(CONSOLE):
             # This route returns 404 without an identity provider.
@@ -110,9 +108,7 @@ def test_every_unsafe_route_requires_a_token(world: World) -> None:
             expected = {400, 401, 405} if access.public_reason else {401}
         assert response.status_code in expected, (method, rule.rule)
         assert (
-            dump_tables(
-                world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
-            )
+            dump_tables(world.state.database, "audit_entry", "audit_chain", "failed_attempt")
             == before
         ), rule.rule
         tried += rule.endpoint.startswith(CONSOLE)
@@ -146,7 +142,7 @@ def test_get_and_head_change_nothing(world: World) -> None:
     role = Role.TENANT_ADMIN
     browser = signed_in(world, role=role)
     device(world, world.agent("acme", "a", verbs("main")).id)
-    before = dump_tables(world)
+    before = dump_tables(world.state.database)
     for rule, _ in list_rules(world, "GET"):
         access = find_access(world.app.view_functions[rule.endpoint])
         right = access.permission if access else None
@@ -158,7 +154,7 @@ def test_get_and_head_change_nothing(world: World) -> None:
             # This route rejects a request that names no client.
             expected = (400,) if rule.rule == "/oauth/authorize" else (200, 303, 404, 422)
             assert response.status_code in expected, rule.rule
-    assert dump_tables(world) == before
+    assert dump_tables(world.state.database) == before
 
 
 @pytest.mark.slow

@@ -8,7 +8,6 @@ import pytest
 
 from blueprints.console.common.filters import untrusted
 from restante.accounts.agents import create_agent
-from restante.accounts.tenants import create_tenant
 from restante.members.accounts import create_member, get_member_by_email
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, audit_entries, make_member, signed_in
@@ -48,16 +47,13 @@ def test_untrusted_text_is_escaped(world: World, attack: str) -> None:
     """Hostile and harmless text must produce the same elements and attributes."""
     skeletons = []
     for name, text in (("harmless", "harmless"), (attack[:100], attack)):
-        tenant = world.state.database.run(
-            lambda s, n=name: create_tenant(s, n, require_signatures=False)
-        )
+        tenant_id = world.tenant(name)
         created = world.state.database.run(
-            lambda s, n=name, t=tenant.id: create_agent(s, t, name=n, grants=())
+            lambda s, n=name, t=tenant_id: create_agent(s, t, name=n, grants=())
         )
-        world.tenants[name] = tenant.id
         email = "a@example.com" if text == "harmless" else "<svg/onload=x>@b.example"
         who = world.state.database.run(
-            lambda s, t=tenant.id, e=email: create_member(s, t, email=e, role=Role.TENANT_ADMIN)
+            lambda s, t=tenant_id, e=email: create_member(s, t, email=e, role=Role.TENANT_ADMIN)
         )
         browser = Browser(world, address="192.0.2.9" if text == "harmless" else "192.0.2.10")
         browser.client.environ_base["HTTP_USER_AGENT"] = text

@@ -13,7 +13,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register
-from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.problems import problem
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick

@@ -15,7 +15,7 @@ from werkzeug.test import TestResponse
 from blueprints.mcp import tools
 from restante.errors import Overloaded
 from tests.blueprints.support.mcp import CURRENT, VERSIONS, build_request, send
-from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.side_effects import ChangeWatcher
 from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
 from tests.support.world import Caller, World
@@ -298,26 +298,26 @@ def test_each_request_of_a_batch_counts_against_the_rate_limit(alice: Caller) ->
 
 def test_body_must_be_json(alice: Caller) -> None:
     response = alice.post("/mcp", data=json.dumps(PING), content_type="text/plain")
-    assert status_and_slug(response) == (415, "unsupported-media-type")
+    assert problem(response) == (415, "unsupported-media-type")
 
 
 def test_api_token_must_be_signed_if_the_tenant_requires_it(world: World, alice: Caller) -> None:
     signer, body = create_signer(alice), json.dumps(PING).encode()
     admin = world.service("acme", "admin", ["tenant:agents:write"])
     assert admin.call("PATCH", "admin/tenant", json={"require_signatures": True}).status_code == 200
-    assert status_and_slug(alice.post("/mcp", PING)) == (401, "signature-missing")
+    assert problem(alice.post("/mcp", PING)) == (401, "signature-missing")
     assert outcome(signed(alice, signer, "POST", "/mcp?consumer=a", body)) == (200, None)
     forged = signed(
         alice, signer, "POST", "/mcp?consumer=a", body, sent={"path": "/mcp?consumer=b"}
     )
-    assert status_and_slug(forged) == (401, "signature-invalid")
+    assert problem(forged) == (401, "signature-invalid")
 
 
 @pytest.mark.parametrize("settings", [{"rate_limit_per_second": 0.001}])
 def test_rate_limit_is_shared_with_the_api(alice: Caller, bob: Caller) -> None:
     assert alice.get("A/inbox/stats").status_code == 200
     response = alice.post("/mcp", PING)
-    assert status_and_slug(response) == (429, "rate-limited")
+    assert problem(response) == (429, "rate-limited")
     assert response.headers["Retry-After"]
     assert bob.post("/mcp", PING).status_code == 200
 
@@ -334,7 +334,7 @@ def test_database_outage_gets_503(
     assert alice.post("/mcp", PING).status_code == 200
     monkeypatch.setattr(type(world.state.database), "run", fail)
     response = send(alice, "tools/call", {"name": "claim"})
-    assert status_and_slug(response) == (503, "overloaded")
+    assert problem(response) == (503, "overloaded")
     assert response.headers["Retry-After"]
 
 

@@ -6,27 +6,12 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.assignments import assign, read, settle_next
+from tests.blueprints.support.assignments import assign, read
+from tests.blueprints.support.events import settle_next
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
-
-
-@pytest.fixture
-def producer(world: World) -> Caller:
-    """A service that publishes everywhere and sees nothing else."""
-    return world.service("acme", "planner", ["tenant:events:publish"])
-
-
-@pytest.fixture
-def one(world: World) -> Caller:
-    return world.agent("acme", "one", verbs("main"))
-
-
-@pytest.fixture
-def two(world: World) -> Caller:
-    return world.agent("acme", "two", verbs("main"))
 
 
 def test_ack_completes_the_assignment_with_its_result(one: Caller, producer: Caller) -> None:

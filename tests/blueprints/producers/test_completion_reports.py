@@ -5,12 +5,10 @@ from __future__ import annotations
 import pytest
 
 from restante.inbox.events.json_text import MAX_DEPTH
-from tests.blueprints.support.assignments import settle_next
+from tests.blueprints.support.events import JSON, settle_next
 from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
-
-JSON = "application/json"
 
 
 @pytest.fixture

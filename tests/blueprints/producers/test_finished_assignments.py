@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from sqlalchemy import Table, func, select
 
 from restante.ids import Prefix, decode_id
@@ -14,24 +13,10 @@ from restante.models.coordination import (
     AssignmentRouting,
     AssignmentSticky,
 )
-from tests.blueprints.support.assignments import assign, settle_next
+from tests.blueprints.support.assignments import assign
+from tests.blueprints.support.events import settle_next
 from tests.support.jobs import make_job
-from tests.support.world import Caller, World, verbs
-
-
-@pytest.fixture
-def producer(world: World) -> Caller:
-    return world.service("acme", "planner", ["tenant:events:publish"])
-
-
-@pytest.fixture
-def one(world: World) -> Caller:
-    return world.agent("acme", "one", verbs("main"))
-
-
-@pytest.fixture
-def two(world: World) -> Caller:
-    return world.agent("acme", "two", verbs("main"))
+from tests.support.world import Caller, World
 
 
 def count_rows(world: World, table: Table) -> int:

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import administrator, audited, run_bulk_jobs
-from tests.blueprints.support.assignments import assign, read, settle_next
+from tests.blueprints.support.assignments import assign, read
+from tests.blueprints.support.events import settle_next
 from tests.support.world import Caller, World, verbs
 
 

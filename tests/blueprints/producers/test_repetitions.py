@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.asks import ask, run_timers, settle
+from tests.blueprints.support.asks import ask, run_timers
+from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.sources import SECRET, Sender, create_sender
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World
@@ -64,9 +65,9 @@ def test_repeated_event_can_run_ask_and_use_its_answer(
 ) -> None:
     (event,) = alice.claim(lease_seconds=2 * INTERVAL)
     repeat()
-    assert not settle(alice, "renew", event).json["superseded"]
+    assert not try_settle(alice, event, "renew").json["superseded"]
     ask(alice, event, bob)
-    settle(bob, "ack", bob.claim()[0], result="yes")
+    try_settle(bob, bob.claim()[0], "ack", result="yes")
     repeat()
     assert list_statuses(alice) == ["pending", "cancelled", "pending"]
     assert alice.claim(limit=1)[0]["answer"]["result"] == "yes"
@@ -78,7 +79,7 @@ def test_repetition_keeps_the_run_of_a_sleeping_worker(alice: Caller, repeat: Re
     repeat()
     held = [{"event_id": event["event_id"], "claim_generation": 1}]
     (resumed,) = alice.claim(resume={"claim_id": claim_id, "events": held})
-    assert settle(alice, "ack", resumed).status_code == 200
+    assert try_settle(alice, resumed, "ack").status_code == 200
 
 
 @pytest.mark.parametrize("next_step", ["retry", "question"])
@@ -86,9 +87,9 @@ def test_repetition_keeps_an_answer_until_the_event_ends(
     alice: Caller, bob: Caller, repeat: Repeat, next_step: str
 ) -> None:
     ask(alice, alice.claim()[0], bob)
-    settle(bob, "ack", bob.claim()[0])
+    try_settle(bob, bob.claim()[0], "ack")
     if next_step == "retry":
-        settle(alice, "release", alice.claim()[0], delay_seconds=2 * INTERVAL)
+        try_settle(alice, alice.claim()[0], "release", delay_seconds=2 * INTERVAL)
     else:
         ask(alice, alice.claim()[0], bob)
     repeat()
@@ -103,7 +104,7 @@ def test_repetition_keeps_the_work_of_an_agent_that_was_asked(
     (question,) = bob.claim(lease_seconds=2 * INTERVAL)
     repeat()
     ask(bob, question, bob)
-    settle(bob, "ack", bob.claim()[0], result="yes")
+    try_settle(bob, bob.claim()[0], "ack", result="yes")
     repeat()
     assert bob.claim()[0]["answer"]["result"] == "yes"
 
@@ -121,7 +122,7 @@ def test_changed_alert_replaces_an_answered_event(world: World, alice: Caller, b
     sender = create_sender(world, "alertmanager")
     notify(sender, alerts=[DISK])
     ask(alice, alice.claim()[0], bob)
-    settle(bob, "ack", bob.claim()[0])
+    try_settle(bob, bob.claim()[0], "ack")
     world.pass_time(INTERVAL)
     notify(sender, alerts=[DISK])
     notify(sender, alerts=[DISK, DISK | {"labels": {"host": "b"}}])

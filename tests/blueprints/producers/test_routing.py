@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from sqlalchemy import update
 
 from restante.ids import Prefix, decode_id
@@ -17,22 +16,6 @@ def set_agent(world: World, agent: Caller, **columns: Any) -> None:
     id_ = decode_id(Prefix.AGENT, agent.id)
     changed = update(Client).where(Client.principal_id == id_).values(columns)
     world.state.database.run(lambda s: s.execute(changed))
-
-
-@pytest.fixture
-def producer(world: World) -> Caller:
-    """A service that publishes everywhere and sees nothing else."""
-    return world.service("acme", "planner", ["tenant:events:publish"])
-
-
-@pytest.fixture
-def one(world: World) -> Caller:
-    return world.agent("acme", "one", verbs("main"))
-
-
-@pytest.fixture
-def two(world: World) -> Caller:
-    return world.agent("acme", "two", verbs("main"))
 
 
 def test_least_loaded_policy_picks_the_agent_with_fewest_events(

@@ -16,7 +16,8 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.state import retention, timers
 from restante.models.notifications import Notification
 from restante.notifications.notify import OUTCOME
-from tests.blueprints.support.assignments import assign, settle_next
+from tests.blueprints.support.assignments import assign
+from tests.blueprints.support.events import settle_next
 from tests.blueprints.support.waits import Waits, replace_waits
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -104,7 +105,7 @@ def test_every_way_to_end_an_event_ends_the_wait(
 def test_wait_ends_with_the_current_receipt(alice: Caller, bob: Caller, waits: Waits) -> None:
     path = publish(bob, alice, backoff={"base_seconds": 50, "max_seconds": 50})
     receipt = waits.get(bob, path, alice.claim).json
-    assert (receipt["status"], waits.notified, waits.now) == ("claimed", [False], 20)
+    assert (receipt["status"], waits.notified, waits.clock.now) == ("claimed", [False], 20)
     assert receipt == bob.get(path).json
 
 
@@ -115,7 +116,7 @@ def test_wait_runs_the_timers_of_an_idle_inbox(alice: Caller, ci: Caller, waits:
     assert waits.get(ci, path).json["status"] == "quarantined"
     path = f"assignments/{assign(ci, alice, deadline_seconds=5)['assignment_id']}"
     assert waits.get(ci, path).json["state"] == "expired"
-    assert waits.now <= 15
+    assert waits.clock.now <= 15
 
 
 def test_drain_ends_the_wait(world: World, alice: Caller, bob: Caller, waits: Waits) -> None:

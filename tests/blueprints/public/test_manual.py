@@ -10,17 +10,8 @@ import pytest
 from flask import Flask
 from flask.testing import FlaskClient
 
-from app import create_app
 from blueprints.public.manual_pages import INDEX, list_page_names, load_sidebar
 from blueprints.public.manual_search import MAX_QUERY_WORDS, search
-from restante_server.config import Settings
-from tests.support.serving import SECRET_KEY
-
-
-@pytest.fixture(scope="module")
-def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
-    folder = tmp_path_factory.mktemp("manual")
-    return create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
 
 
 @pytest.fixture(scope="module")

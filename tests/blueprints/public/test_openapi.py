@@ -15,15 +15,12 @@ from orjson import dumps
 from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
-from app import create_app
 from blueprints.api_common.auth import find_access
 from blueprints.api_common.endpoint import find_endpoint
 from blueprints.api_common.parsing import read_body
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS
 from blueprints.api_common.problems import PROBLEM_TYPES
-from restante_server.config import Settings
 from tests.blueprints.support.all_routes import PUBLIC_RULES
-from tests.support.serving import SECRET_KEY
 
 PAGES = {
     "/",
@@ -45,12 +42,6 @@ PAGES = {
 }
 
 PUBLIC_PATHS = {rule.replace("<", "{").replace(">", "}") for rule in PUBLIC_RULES}
-
-
-@pytest.fixture(scope="module")
-def app(tmp_path_factory: pytest.TempPathFactory) -> Flask:
-    folder = tmp_path_factory.mktemp("openapi")
-    return create_app(Settings(database_url=f"sqlite:///{folder}/none.db", secret_key=SECRET_KEY))
 
 
 @pytest.fixture(scope="module")

@@ -7,6 +7,7 @@ from typing import Any
 from restante.bulk.runner import run_batch
 from restante.ids import Prefix, parse_id
 from restante.inbox.state import timers
+from tests.blueprints.support.events import try_settle
 from tests.support.world import Caller, World
 
 WHY = {"reason": "A test."}
@@ -17,14 +18,9 @@ def build_ask(recipient: Caller, **fields: Any) -> dict[str, Any]:
     return {"recipients": [recipient.id], "payload": QUESTION, **fields}
 
 
-def settle(agent: Caller, action: str, event: dict[str, Any], **fields: Any) -> Any:
-    body = {"claim_generation": event["claim_generation"], **fields}
-    return agent.post(f"A/inbox/{event['event_id']}/{action}", body)
-
-
 def ask(agent: Caller, event: dict[str, Any], recipient: Caller, **fields: Any) -> str:
     """Release a claimed event with a question, and return the question's ID."""
-    response = settle(agent, "release", event, ask=build_ask(recipient, **fields))
+    response = try_settle(agent, event, "release", ask=build_ask(recipient, **fields))
     assert response.status_code == 200, response.text
     return str(response.json["question_id"])
 

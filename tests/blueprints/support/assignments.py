@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.blueprints.support.events import settle_next
 from tests.support.world import Caller, World
 
 
@@ -22,13 +23,6 @@ def read(by: Caller, made: dict[str, Any]) -> dict[str, Any]:
     assert response.status_code == 200, response.text
     reported: dict[str, Any] = response.json
     return reported
-
-
-def settle_next(agent: Caller, verb: str, **overrides: Any) -> None:
-    (event,) = agent.claim()
-    path = f"A/inbox/{event['event_id']}/{verb}"
-    response = agent.post(path, {"claim_generation": event["claim_generation"], **overrides})
-    assert response.status_code == 200, response.text
 
 
 def rejected_work(world: World, agent: Caller) -> str:

@@ -153,11 +153,6 @@ def decided(admin: Caller, callback_id: str, step: str) -> Any:
     return admin.post(f"admin/callbacks/{callback_id}/{step}", {"reason": "agreed"})
 
 
-def problem(response: Any) -> tuple[int, str]:
-    """Return the status and problem slug of an error response."""
-    return response.status_code, response.json["type"].removeprefix("/problems/")
-
-
 def make_relay(fake_receiver: FakeReceiver) -> Relay:
     state = fake_receiver.world.state
     keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)

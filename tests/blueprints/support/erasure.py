@@ -8,14 +8,13 @@ from tests.blueprints.support.a2a import A2AClient, turn_on_a2a
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.callbacks import call_out_to, registered
-from tests.blueprints.support.events import settle
+from tests.blueprints.support.events import EVERY_REPORT, settle
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_DAY
 from tests.support.world import Caller, World, verbs
 
 MARKER = "m4rker"
 WHY = {"reason": "Erasure request 4711."}
-EVERY_REPORT = ["completed", "cancelled", "expired", "quarantined"]
 
 
 def marked(marker: str = MARKER, **fields: Any) -> dict[str, Any]:

@@ -15,9 +15,10 @@ def pointers(response: Any) -> list[str]:
     return [fault["pointer"] for fault in response.json["errors"]]
 
 
-def status_and_slug(response: Any) -> tuple[int, str]:
-    return response.status_code, response.json["type"].rpartition("/")[2]
-
-
 def get_oauth_error(response: TestResponse) -> tuple[int, str]:
     return response.status_code, response.json.get("error")
+
+
+def problem(response: Any) -> tuple[int, str]:
+    """Return the status and problem slug of an error response."""
+    return response.status_code, response.json["type"].removeprefix("/problems/")

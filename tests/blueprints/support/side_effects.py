@@ -9,7 +9,6 @@ from typing import Any
 
 from sqlalchemy import func, select
 
-from restante.models import metadata
 from restante.models.audit import AuditEntry
 from tests.restante.snapshot import Rows, changed_rows, snapshot
 from tests.support.world import World
@@ -62,14 +61,3 @@ def comparable_problem(response: Any) -> dict[str, Any]:
     members.pop("request_id", None)
     members.pop("recipients", None)
     return members
-
-
-def dump_tables(world: World, *left_out: str) -> dict[str, list[Any]]:
-    """Return the rows of every table except those in `left_out`."""
-    return world.state.database.run(
-        lambda s: {
-            table.name: sorted(map(repr, s.execute(select(table)).all()))
-            for table in metadata.sorted_tables
-            if table.name not in left_out
-        }
-    )

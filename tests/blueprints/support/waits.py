@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,17 +10,18 @@ from sqlalchemy.pool import QueuePool
 
 from blueprints.api_common import long_polling
 from restante.notifications.hub import Subscription
+from tests.support.clock import FakeClock
 from tests.support.world import Caller, World
 
 Step = Callable[[], object]
-WhileWaiting = Callable[[Callable[[], object]], list[float]]
+WhileWaiting = Callable[[Step], list[float]]
 
 
 class Waits:
     """Runs one of `steps` in each wait. A wait that gets no notification lasts its whole time."""
 
     def __init__(self, world: World) -> None:
-        self.world, self.now = world, 0.0
+        self.world, self.clock = world, FakeClock(0)
         self.steps: list[Step] = []
         self.notified: list[bool] = []
 
@@ -32,7 +32,7 @@ class Waits:
             self.steps.pop(0)()
         self.notified.append(subscription.consume())
         if not self.notified[-1]:
-            self.now += seconds
+            self.clock.now += seconds
             self.world.pass_time(seconds)
 
     def get(self, caller: Caller, path: str, *steps: Step) -> Any:
@@ -43,7 +43,7 @@ class Waits:
 def replace_waits(world: World, monkeypatch: pytest.MonkeyPatch) -> Waits:
     """Make every wait of the application run the next step."""
     made = Waits(world)
-    monkeypatch.setattr(long_polling, "time", SimpleNamespace(monotonic=lambda: made.now))
+    monkeypatch.setattr(long_polling, "time", made.clock)
 
     def wait(subscription: Subscription, seconds: float) -> None:
         made.wait(subscription, seconds)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -21,13 +20,6 @@ from restante_server import migrate
 from tests.support.paths import ROOT
 
 MIGRATIONS = ROOT / "migrations"
-
-
-@pytest.fixture
-def engine(empty_database_url: str) -> Iterator[Engine]:
-    created = make_engine(empty_database_url)
-    yield created
-    created.dispose()
 
 
 def set_revision(engine: Engine, revision: str) -> None:

@@ -38,13 +38,6 @@ class Interrupted(Exception):
     pass
 
 
-@pytest.fixture
-def engine(empty_database_url: str) -> Iterator[Engine]:
-    engine = make_engine(empty_database_url)
-    yield engine
-    engine.dispose()
-
-
 @pytest.fixture(scope="module")
 def baseline_upgrade(backend: str, worker_folder: Path, worker_name: str) -> dict[str, Any]:
     """The result of an upgrade that nothing interrupted."""

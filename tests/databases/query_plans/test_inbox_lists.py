@@ -17,7 +17,6 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.grants import list_agent_grants
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.tenants import create_tenant
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.lifecycle import State
@@ -31,6 +30,7 @@ from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts
+from tests.support.factories import make_tenant
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 AGENTS = 3_000
@@ -61,9 +61,7 @@ def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
 @pytest.fixture
 def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> AdminCaller:
     """Return an administrator of a tenant with thousands of agents."""
-    tenant_id = database.run(
-        lambda session: create_tenant(session, new_id().hex(), require_signatures=True)
-    ).id
+    tenant_id = make_tenant(database).id
     now = database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
     agents = [

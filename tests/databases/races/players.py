@@ -16,9 +16,12 @@ from typing import Any, Generic, TypeVar
 from sqlalchemy.orm import Session
 
 from restante.context import EngineContext, context
+from restante.inbox.state.append import lock_inboxes
 from restante.storage.clock import clock_offset
 from restante.storage.transaction import Database, run_before_commit
+from tests.databases.races.verbs import Work
 from tests.support.databases.locks import connection_id, wait_until_blocked
+from tests.support.factories import AgentInbox
 
 T = TypeVar("T")
 TIMEOUT_SECONDS = 20
@@ -192,3 +195,15 @@ def at_once(database: Database, works: list[Callable[[Session], T]]) -> list[Any
         except Exception as error:  # noqa: BLE001 - returned to the test
             outcomes.append(error)
     return outcomes
+
+
+def run_in_turn(inbox: AgentInbox, first: Work, second: Work) -> tuple[Any, Any]:
+    """Commit `first` while `second` waits for its locks, and return both results."""
+    holder = Player(inbox.database, first, holding=True)
+    waiter = Player(inbox.database, second)
+    waiter.wait_until_blocked()
+    return holder.commit(), waiter.answer()
+
+
+def hold_inbox_lock(inbox: AgentInbox) -> Player[Any]:
+    return Player(inbox.database, lambda session: lock_inboxes(session, [inbox.id]), holding=True)

@@ -7,10 +7,9 @@ import pytest
 from restante.coordination.turn import Turn, take_turn
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack
-from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import Postponed
-from tests.databases.races.players import Player, at_once
+from tests.databases.races.players import Player, at_once, hold_inbox_lock
 from tests.databases.races.verbs import Work, acking, publishing, renewing
 from tests.support.factories import AgentInbox, Event, Tenant
 from tests.support.groups import exchange_request, run_group
@@ -24,15 +23,11 @@ def ask(producer: AgentInbox, worker: AgentInbox, key: str | None = None) -> Eve
     return worker.take_one()
 
 
-def lock(inbox: AgentInbox) -> Player[object]:
-    return Player(inbox.database, lambda session: lock_inboxes(session, [inbox.id]), holding=True)
-
-
 def test_ack_waits_for_the_producers_inbox_without_holding_its_key(
     inbox: AgentInbox, tenant: Tenant
 ) -> None:
     producer = tenant.agent()
-    event, holder = ask(producer, inbox, "k"), lock(producer)
+    event, holder = ask(producer, inbox, "k"), hold_inbox_lock(producer)
     acker = Player(inbox.database, acking(inbox, event))
     acker.wait_until_blocked()
     publisher = Player(inbox.database, publishing(inbox, ordering_key="k"))
@@ -48,7 +43,7 @@ def test_only_an_ack_that_reports_needs_the_producers_inbox(
     producer = tenant.agent()
     reported = ask(producer, inbox)
     inbox.publish(producer=producer.agent, report=frozenset({"expired"}))
-    plain, holder = inbox.take_one(), lock(producer)
+    plain, holder = inbox.take_one(), hold_inbox_lock(producer)
     for work in (renewing(inbox, reported), acking(inbox, plain)):
         player = Player(inbox.database, work)
         player.answer()
@@ -62,7 +57,7 @@ def test_locked_inbox_postpones_only_the_ack_that_reports_to_it(
     busy, idle, other = tenant.agent(), tenant.agent(), tenant.agent()
     held = [(inbox, ask(busy, inbox)), (other, ask(idle, other))]
     group = [exchange_request(worker, Ack(e.id, e.generation), limit=0) for worker, e in held]
-    holder = lock(busy)
+    holder = hold_inbox_lock(busy)
     postponed, served = run_group(inbox, settle_and_claim, *group)
     assert (postponed, served.settled[0]["status"]) == (Postponed(inbox.id), "completed")
     assert inbox.state(held[0][1].id) is State.CLAIMED

@@ -15,11 +15,10 @@ from restante.errors import IdempotencyInFlight, OutcomeUnknown
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.inbox.publishing.publish import publish_requests
-from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict
-from tests.databases.races.players import TIMEOUT_SECONDS, Player
+from tests.databases.races.players import TIMEOUT_SECONDS, Player, hold_inbox_lock
 from tests.databases.races.verbs import acking, publishing
 from tests.support.databases.locks import connection_id, wait_until_blocked
 from tests.support.factories import AgentInbox, Tenant
@@ -28,12 +27,8 @@ from tests.support.groups import exchange_request, publish_request, run_group
 pytestmark = pytest.mark.servers_only
 
 
-def lock(inbox: AgentInbox) -> Player[Any]:
-    return Player(inbox.database, lambda session: lock_inboxes(session, [inbox.id]), holding=True)
-
-
 def test_locked_inbox_postpones_only_its_own_request(inbox: AgentInbox, tenant: Tenant) -> None:
-    other, holder = tenant.agent(), lock(inbox)
+    other, holder = tenant.agent(), hold_inbox_lock(inbox)
     group = [publish_request(inbox, key="a"), publish_request(other, key="b")]
     postponed, served = run_group(inbox, publish_requests, *group)
     assert (postponed, served.events[0]["sequence_number"]) == (Postponed(inbox.id), 1)
@@ -44,7 +39,11 @@ def test_locked_inbox_postpones_only_its_own_request(inbox: AgentInbox, tenant: 
 def test_postponed_request_holds_its_key_but_not_the_queue(
     inbox: AgentInbox, tenant: Tenant
 ) -> None:
-    other, holder, committer = tenant.agent(), lock(inbox), GroupCommitter(inbox.database)
+    other, holder, committer = (
+        tenant.agent(),
+        hold_inbox_lock(inbox),
+        GroupCommitter(inbox.database),
+    )
     connections: list[int] = []
 
     def operation(session: Session, requests: Sequence[Any]) -> Any:
@@ -68,7 +67,7 @@ def test_group_does_not_wait_for_the_inbox_of_a_delivery_report(
 ) -> None:
     producer = tenant.agent()
     inbox.publish(producer=producer.agent, report=frozenset({"quarantined"}))
-    event, holder = inbox.take_one(), lock(producer)
+    event, holder = inbox.take_one(), hold_inbox_lock(producer)
     request = exchange_request(inbox, Reject(event.id, event.generation, "invalid"))
     with pytest.raises(OperationalError) as raised:
         run_group(inbox, settle_and_claim, request)

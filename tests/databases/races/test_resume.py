@@ -11,7 +11,7 @@ from restante.lifecycle import State
 from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.scopes import TenantScope
-from tests.databases.races.players import Player, stop_before
+from tests.databases.races.players import Player, run_in_turn, stop_before
 from tests.databases.races.verbs import (
     Work,
     cancelling,
@@ -36,14 +36,6 @@ def lapse(inbox: AgentInbox, *, run_timer: bool = True, **fields: Any) -> tuple[
     if run_timer:
         inbox.run_due()
     return event.id, resuming(inbox, CLAIM_ID, event)
-
-
-def run_in_turn(inbox: AgentInbox, first: Work, second: Work) -> tuple[Any, Any]:
-    """Commit `first` while `second` waits for its locks, and return both results."""
-    holder = Player(inbox.database, first, holding=True)
-    waiter = Player(inbox.database, second)
-    waiter.wait_until_blocked()
-    return holder.commit(), waiter.answer()
 
 
 def test_resume_after_a_claim_returns_only_the_attempt(inbox: AgentInbox) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from werkzeug.serving import make_server
 
-from tests.blueprints.support.asks import settle
+from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.sources import SECRET, create_sender
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.programs.gitea import API, run_gitea
@@ -38,7 +38,7 @@ def test_comment_loop_ends_in_quarantine(database: TestDatabase, tmp_path: Path)
         for _ in range(70):
             if events := agent.claim():
                 comment("teammate")
-                settle(agent, "ack", events[0])
+                try_settle(agent, events[0], "ack")
             else:
                 world.pass_time(1200)
         *answered, last = agent.get("A/inbox?limit=100").json["events"]

@@ -25,7 +25,8 @@ from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import make_maintenance_jobs
 from tests.blueprints.console.support.browser import make_member
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.asks import QUESTION, ask, settle
+from tests.blueprints.support.asks import QUESTION, ask
+from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.sources import SECRET, Sender, build_body, create_sender
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.jobs import make_job
@@ -86,7 +87,7 @@ class Company:
         return events[0]
 
     def complete(self, agent: Caller, event: Event, result: object = None) -> None:
-        assert settle(agent, "ack", event, result=result).json["status"] == "completed"
+        assert try_settle(agent, event, "ack", result=result).json["status"] == "completed"
         self.completed[event["type"]] += 1
 
     def answer(self, question_id: str, reply: Reply) -> None:

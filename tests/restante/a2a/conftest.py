@@ -5,13 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.restante.a2a.support import A2ATasks
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import AgentInbox, make_tenant
-
-
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent()
+from tests.support.factories import AgentInbox
 
 
 @pytest.fixture

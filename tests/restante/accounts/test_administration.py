@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import add_project, change_project, list_projects, load_projects
 from restante.accounts.services import add_service, create_service
-from restante.accounts.tenants import change_settings, create_tenant, read_settings
+from restante.accounts.tenants import change_settings, read_settings
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.errors import RestanteError
@@ -21,6 +21,7 @@ from restante.models.members import Role
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 
 pytestmark = pytest.mark.quick
 
@@ -31,7 +32,7 @@ Verb = Callable[[Session, AdminCaller], Any]
 
 @pytest.fixture
 def tenant_id(database: TestDatabase) -> bytes:
-    return database.run(lambda s: create_tenant(s, "acme", require_signatures=True)).id
+    return make_tenant(database).id
 
 
 def operator(tenant_id: bytes, role: Role, *, sudo: bool = True) -> AdminCaller:

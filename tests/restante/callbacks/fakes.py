@@ -27,7 +27,7 @@ from restante.models.members import Role
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
-from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
+from tests.blueprints.support.callbacks import SECRET, URL, Receiver, http, right
 from tests.restante.egress.canned import PUBLIC, FakeResolver
 from tests.support.clock import FakeClock
 from tests.support.factories import AgentInbox
@@ -124,3 +124,7 @@ class Hooks:
         """Run one relay pass and return the number of deliveries."""
         relay = relay or self.relay()
         return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)
+
+
+def answer_with(hooks: Hooks, status: int, fields: str = "") -> None:
+    hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)

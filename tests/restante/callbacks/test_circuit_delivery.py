@@ -19,27 +19,11 @@ from restante.errors import Overloaded
 from restante.models.callbacks import CallbackMode
 from restante_server.jobs.callbacks import WebhookJob
 from tests.blueprints.support.callbacks import http
-from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
-
-
-@pytest.fixture
-def hooks(database: TestDatabase) -> Hooks:
-    fake = Hooks(database)
-    answers(fake, 200)
-    return fake
-
-
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent(verbs=VERBS)
-
-
-def answers(hooks: Hooks, status: int) -> None:
-    hooks.receiver.answering = lambda _: http(b"", status=status)
 
 
 def rounds(hooks: Hooks) -> list[int]:
@@ -68,7 +52,7 @@ def server_events(inbox: AgentInbox) -> list[dict[str, Any]]:
 
 def suspend(hooks: Hooks) -> None:
     answering = hooks.receiver.answering
-    answers(hooks, 410)
+    answer_with(hooks, 410)
     assert hooks.pass_once() == 1
     hooks.receiver.answering = answering
     hooks.receiver.requests.clear()
@@ -148,7 +132,7 @@ def test_callbacks_without_free_slots_move_to_the_back(
     for number, box in enumerate(boxes):
         box.publish()
         hooks.active(box, url=f"https://h{number}.example.com/")
-    answers(hooks, 503)
+    answer_with(hooks, 503)
     hooks.pass_once()
     pass_time(hooks.database, 5)
     well = make_tenant(database).agent(verbs=VERBS)

@@ -24,29 +24,12 @@ from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.series import sum_counts
 from tests.blueprints.support.callbacks import http
 from tests.restante.a2a.support import A2ATasks
-from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.restante.callbacks.fakes import Hooks, answer_with
 from tests.restante.reporting.stats.support import load_points
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import AgentInbox, make_tenant, pass_time
+from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
-
-
-@pytest.fixture
-def hooks(database: TestDatabase) -> Hooks:
-    fake = Hooks(database)
-    answers(fake, 200)
-    return fake
-
-
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent(verbs=VERBS)
-
-
-def answers(hooks: Hooks, status: int, fields: str = "") -> None:
-    hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
 
 
 def states(inbox: AgentInbox) -> list[tuple[str, int]]:
@@ -112,7 +95,7 @@ def test_202_leaves_settling_to_the_receiver_up_to_its_limit(
     for _ in range(3):
         inbox.publish()
     hooks.active(inbox, max_in_flight=2)
-    answers(hooks, 202)
+    answer_with(hooks, 202)
     assert hooks.pass_once() == 2
     assert [state for state, _ in states(inbox)] == ["claimed", "claimed", "pending"]
     pass_time(hooks.database, 2)
@@ -127,7 +110,7 @@ def test_400_409_413_and_422_are_failed_attempts_of_the_event(
 ) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    answers(hooks, status)
+    answer_with(hooks, status)
     sent = hooks.pass_once()  # the backoff uses full jitter, so it can be zero
     assert sent >= 1
     assert states(inbox) in ([("pending", sent)], [("quarantined", 5)])
@@ -141,7 +124,7 @@ def test_transport_failure_counts_only_against_the_callback(
 ) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    answers(hooks, status)
+    answer_with(hooks, status)
     assert hooks.pass_once() == 1
     assert states(inbox) == [("pending", 0)]
     assert hooks.now(callback).failures == 1
@@ -163,7 +146,7 @@ def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
     challenges = 0
     for fault in islice(cycle([502, 404, *FailureCause]), hours * 4):
         hooks.receiver.failing = fault if isinstance(fault, FailureCause) else None
-        answers(hooks, 404 if fault == 404 else 502, "Retry-After: 86400\r\n")
+        answer_with(hooks, 404 if fault == 404 else 502, "Retry-After: 86400\r\n")
         challenges += relay.challenge_due(limit=5)
         assert hooks.pass_once(relay) == 1
         pass_time(hooks.database, 15 * 60)
@@ -172,7 +155,7 @@ def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
 
     hooks.receiver.failing = None
     hooks.receiver.requests.clear()
-    answers(hooks, 200)
+    answer_with(hooks, 200)
     hooks.pass_once(relay)
     if mode is CallbackMode.DELIVER:
         probe, *others = [body["sequence_number"] for body in hooks.receiver.bodies]
@@ -187,10 +170,10 @@ def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
 def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    answers(hooks, 500)
+    answer_with(hooks, 500)
     hooks.pass_once()
     assert hooks.now(callback).failures == 1
-    answers(hooks, 200)
+    answer_with(hooks, 200)
     pass_time(hooks.database, 2)
     hooks.make_due(callback)
     assert hooks.pass_once() == 1
@@ -200,13 +183,13 @@ def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> No
 def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    answers(hooks, 410)
+    answer_with(hooks, 410)
     assert hooks.pass_once() == 1
     assert hooks.now(callback).status == "suspended"
     pass_time(hooks.database, 2)
     assert states(inbox) == [("pending", 0)]
     hooks.decide(callback, CallbackTransition.RESUME)
-    answers(hooks, 200)
+    answer_with(hooks, 200)
     hooks.pass_once()
     assert states(inbox) == [("completed", 1)]
 
@@ -214,9 +197,9 @@ def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, inbox: Ag
 def test_retry_after_is_honoured(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    answers(hooks, 503, "Retry-After: 600\r\n")
+    answer_with(hooks, 503, "Retry-After: 600\r\n")
     hooks.pass_once()
-    answers(hooks, 200)
+    answer_with(hooks, 200)
     pass_time(hooks.database, 590)
     assert hooks.pass_once() == 0
     pass_time(hooks.database, 20)
@@ -335,13 +318,13 @@ def test_events_behind_two_minutes_of_404_are_all_delivered(
     callback = hooks.active(inbox)
     for _ in range(40):
         inbox.publish()
-    answers(hooks, 404)
+    answer_with(hooks, 404)
     for _ in range(60):
         hooks.pass_once()
         pass_time(hooks.database, 2)
     assert (hooks.now(callback).status, hooks.now(callback).circuit) == ("active", "open")
     assert set(states(inbox)) == {("pending", 0)}
-    answers(hooks, 204)
+    answer_with(hooks, 204)
     pass_time(hooks.database, 900)
     assert hooks.pass_once() == 40
     assert [body["attempts"] for body in hooks.receiver.bodies[-40:]] == [1] * 40
@@ -353,7 +336,7 @@ def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, inbox: AgentInbo
     hooks.database.context.limits = Limits(max_releases=1)
     inbox.publish()
     callback = hooks.active(inbox)
-    answers(hooks, 403)
+    answer_with(hooks, 403)
     for _ in range(5):
         assert hooks.pass_once() == 1
         pass_time(hooks.database, 2)
@@ -367,7 +350,7 @@ def test_refused_notification_counts_against_the_endpoint(
 ) -> None:
     inbox.publish()
     callback = hooks.active(inbox, mode=CallbackMode.NOTIFY)
-    answers(hooks, status)
+    answer_with(hooks, status)
     assert hooks.pass_once() == 1
     row = hooks.row(callback)
     assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)

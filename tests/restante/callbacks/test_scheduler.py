@@ -14,28 +14,12 @@ from restante.callbacks.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.callbacks.delivery import prepare_batch
 from restante.callbacks.scheduler import Capacity
 from restante.errors import ChallengeFailed, Overloaded
-from tests.blueprints.support.callbacks import http, right
-from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.blueprints.support.callbacks import right
+from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
-
-
-@pytest.fixture
-def hooks(database: TestDatabase) -> Hooks:
-    fake = Hooks(database)
-    answers(fake, 200)
-    return fake
-
-
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent(verbs=VERBS)
-
-
-def answers(hooks: Hooks, status: int, fields: str = "") -> None:
-    hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
 
 
 def states(inbox: AgentInbox) -> list[tuple[str, int]]:
@@ -86,7 +70,7 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: A
     assert hooks.now(callback).status == "active"
     assert relay.challenge_due(limit=5) == 0
     pass_time(hooks.database, days=3, seconds=1)
-    answers(hooks, 200)  # Without the response to the challenge.
+    answer_with(hooks, 200)  # Without the response to the challenge.
     for _ in range(3):
         assert relay.challenge_due(limit=5) == 1
         pass_time(hooks.database, 20 * 60)
@@ -107,7 +91,7 @@ def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
     assert [resume() for _ in range(3)] == [0, 0, 0]
     pass_time(hooks.database, 61 * 60)
     assert [resume(), resume()] == [1, 0]
-    answers(hooks, 500)
+    answer_with(hooks, 500)
     with pytest.raises(ChallengeFailed):
         hooks.challenger.rechallenge(inbox.agent, callback.id, audit=IN_PROCESS)
     assert [resume(), resume()] == [1, 1]

@@ -14,24 +14,11 @@ from restante.ids import Prefix, encode_id
 from restante.models.callbacks import CallbackMode
 from restante_server.tracing import make_delivery_tracing
 from tests.blueprints.support.callbacks import http
-from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import AgentInbox, make_tenant, pass_time
+from tests.restante.callbacks.fakes import Hooks
+from tests.support.factories import AgentInbox, pass_time
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 SENT = f"00-{TRACE}-{SPAN}-01"
-
-
-@pytest.fixture
-def hooks(database: TestDatabase) -> Hooks:
-    instance = Hooks(database)
-    instance.receiver.answering = lambda _: http(b"")
-    return instance
-
-
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent(verbs=VERBS)
 
 
 @pytest.fixture

@@ -47,11 +47,6 @@ ABSENT = Precondition(present=False)
 PRESENT = Precondition(present=True)
 
 
-@pytest.fixture
-def inbox(tenant: Tenant) -> AgentInbox:
-    return make_memory_agent(tenant)
-
-
 def rows(inbox: AgentInbox) -> int:
     counted = select(func.count()).select_from(MemoryEntry)
     return inbox.run(lambda session: session.execute(counted).scalar_one())

@@ -25,11 +25,6 @@ from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.support.jobs import make_job
 
 
-@pytest.fixture
-def inbox(tenant: Tenant) -> AgentInbox:
-    return make_memory_agent(tenant)
-
-
 def restore(inbox: AgentInbox) -> None:
     last: bytes | None = b""
     while last is not None:

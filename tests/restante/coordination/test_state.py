@@ -19,11 +19,6 @@ from tests.restante.coordination.memory_helpers import (
 from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 
 
-@pytest.fixture
-def inbox(tenant: Tenant) -> AgentInbox:
-    return make_memory_agent(tenant)
-
-
 def test_new_agent_has_empty_state(inbox: AgentInbox) -> None:
     first = state(inbox)
     assert (first.cursor, first.memory_revision, first.claimable) == (0, 0, 0)

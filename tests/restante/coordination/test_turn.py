@@ -26,7 +26,6 @@ from restante.permissions.scopes import ScopeAction
 from tests.restante.coordination.memory_helpers import (
     get,
     key_write,
-    make_memory_agent,
     put,
     run_turn,
     since,
@@ -37,11 +36,6 @@ from tests.support.caps import lower_caps
 from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
-
-
-@pytest.fixture
-def inbox(tenant: Tenant) -> AgentInbox:
-    return make_memory_agent(tenant)
 
 
 def publish_and_claim(inbox: AgentInbox, events: int = 1, **fields: Any) -> list[Event]:

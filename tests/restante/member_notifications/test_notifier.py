@@ -28,17 +28,11 @@ from restante.storage.clock import database_now
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from tests.restante.member_notifications.receiver import URL
 from tests.restante.member_notifications.team import CONSOLE, ONE_ALERT, ONE_QUESTION, Team
-from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import pass_time
 from tests.support.serving import SECRET_KEY
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
-
-
-@pytest.fixture
-def team(database: TestDatabase) -> Team:
-    return Team(database)
 
 
 def test_burst_that_straddles_checks_causes_one_message(team: Team) -> None:

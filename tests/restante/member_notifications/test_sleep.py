@@ -9,15 +9,9 @@ import pytest
 from restante.notifications.presence import Activity, write_presence
 from restante.storage.clock import database_now
 from tests.restante.member_notifications.team import ONE_ALERT, ONE_QUESTION, Team
-from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import pass_time
 
 HOUR = 3600
-
-
-@pytest.fixture
-def team(database: TestDatabase) -> Team:
-    return Team(database)
 
 
 def wait(team: Team, seconds: float) -> None:

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from restante.accounts.admin import AdminCaller
-from restante.accounts.tenants import create_tenant
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
@@ -38,6 +37,7 @@ from restante.members.sessions import begin_session, resume_session
 from restante.models.members import LinkPurpose, LoginMethod, Member, MemberStatus, Role
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.storage.transaction import Database
+from tests.support.factories import make_tenant
 
 pytestmark = pytest.mark.quick
 
@@ -46,13 +46,8 @@ CHANGES = (reinvite_member, disable_member, enable_member, end_member_sessions)
 
 @pytest.fixture
 def tenants(database: Database) -> tuple[bytes, bytes]:
-    """Return the IDs of the acme and rival tenants."""
-
-    def make(session: Any) -> tuple[bytes, bytes]:
-        created = [create_tenant(session, n, require_signatures=True).id for n in ("acme", "rival")]
-        return created[0], created[1]
-
-    return database.run(make)
+    """Return the IDs of two tenants."""
+    return make_tenant(database).id, make_tenant(database).id
 
 
 def active(

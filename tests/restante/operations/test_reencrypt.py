@@ -32,7 +32,7 @@ from restante.operations.reencrypt import (
 )
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import AgentInbox, make_tenant
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.quick
 
@@ -42,11 +42,6 @@ BY_NAME = {str(sealed): sealed for sealed in ENCRYPTED_COLUMNS}
 TOKEN_KEYS = BY_NAME["restante_server_key.private_encrypted"]
 SIGNING_KEYS = BY_NAME["restante_signing_key.secret_encrypted"]
 JOURNEYS = BY_NAME["restante_oidc_transaction.verifier_encrypted"]
-
-
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent()
 
 
 def create_encrypted_key(inbox: AgentInbox, secret_key: str) -> str:

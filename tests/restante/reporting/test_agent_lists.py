@@ -7,9 +7,7 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 
-from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import get_client
-from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.callbacks.callbacks import CallbackTransition, count_callbacks, list_for_review
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound, PageTokenInvalid
@@ -17,22 +15,16 @@ from restante.ids import Prefix, encode_id, new_id
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.callbacks import CallbackStatus
 from restante.models.coordination import MemoryEntry
-from restante.models.members import Role
 from restante.models.notifications import Node, OpenStream
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
 from restante.storage.clock import database_now
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
+from tests.restante.reporting.operators import operator_of
 from tests.support.factories import AgentInbox, Tenant, make_tenant
 
 pytestmark = pytest.mark.quick
-
-BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
-
-
-def operator(tenant: Tenant) -> AdminCaller:
-    return AdminCaller(tenant.id, BY, role=Role.OPERATOR)
 
 
 def machine(inbox: AgentInbox) -> Client:
@@ -41,7 +33,7 @@ def machine(inbox: AgentInbox) -> Client:
 
 
 def remembered(inbox: AgentInbox, **said: Any) -> list[MemoryEntry]:
-    agent, who = machine(inbox), operator(inbox.tenant)
+    agent, who = machine(inbox), operator_of(inbox.tenant.id)
     found: list[MemoryEntry] = []
     token = None
     while True:
@@ -69,7 +61,7 @@ def test_memory_is_listed_most_recently_written_first(tenant: Tenant) -> None:
     assert found[1].value_bytes == 2
     assert [one.entry_key for one in remembered(inbox, key="c")] == ["c"]
     assert remembered(inbox, project="q") == []
-    agent, who = machine(inbox), operator(tenant)
+    agent, who = machine(inbox), operator_of(tenant.id)
     value = inbox.run(lambda s: read_value(s, who, agent, project="p", key="c"))
     assert value.read() == b'{"of":"c"}'
     for project, key in (("p", "b"), ("p", "C"), ("q", "c"), ("none", "c")):
@@ -96,7 +88,7 @@ def test_streams_of_live_processes_are_listed(tenant: Tenant) -> None:
             )
 
     inbox.run(opened)
-    agent, who = machine(inbox), operator(tenant)
+    agent, who = machine(inbox), operator_of(tenant.id)
     assert len(inbox.run(lambda s: list_streams(s, who, agent))) == 1
 
 
@@ -109,7 +101,7 @@ def test_callbacks_awaiting_approval_are_listed_separately(tenant: Tenant) -> No
     ]
     hooks.active(stranger, url="https://s.example.com/")
     suspended = hooks.decide(active[1], CallbackTransition.SUSPEND)
-    who = operator(tenant)
+    who = operator_of(tenant.id)
 
     def listed(**said: Any) -> list[bytes]:
         page = tenant.database.run(lambda s: list_for_review(s, who, limit=10, **said))

@@ -27,11 +27,6 @@ from tests.support.factories import AgentInbox, make_tenant, pass_time
 pytestmark = pytest.mark.quick
 
 
-@pytest.fixture
-def inbox(database: TestDatabase) -> AgentInbox:
-    return make_tenant(database).agent()
-
-
 def find(inbox: AgentInbox, **filters: Any) -> list[bytes | None]:
     """Return the ids of all matching events, read in small pages."""
     administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from restante.accounts.tenants import list_tenants
-from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination import assignment_listing
 from restante.coordination.assignments import AssignmentRequest, assign
 from restante.lifecycle import Status
@@ -18,8 +17,6 @@ from restante.reporting.event_search import list_tenant_events
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.operators import operator_of
 from tests.support.factories import AgentInbox, make_tenant
-
-BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 
 
 def test_events_across_inboxes_are_paged_newest_first(inbox: AgentInbox) -> None:

@@ -11,6 +11,7 @@ from restante.models.accounts import Tenant
 from restante.quarantine import selection
 from restante_server.cli import jobs
 from restante_server.cli.transactions import open_database
+from tests.blueprints.support.events import settle
 from tests.restante_server.cli.runner import ServerCli
 from tests.support.world import Caller, verbs
 
@@ -22,18 +23,16 @@ def alice(cli: ServerCli) -> Caller:
     return cli.world.agent("acme", "alice", verbs("main"))
 
 
-def settle(agent: Caller, verb: str, body: dict[str, Any], **message: Any) -> str:
+def publish_and_settle(agent: Caller, verb: str, body: dict[str, Any], **message: Any) -> str:
     """Publish an event to the agent, claim it, settle it and return its ID."""
     agent.publish(agent, **message)
     (event,) = agent.claim(limit=1)
-    body = {"claim_generation": event["claim_generation"], **body}
-    response = agent.post(f"A/inbox/{event['event_id']}/{verb}", body)
-    assert response.status_code == 200, response.text
+    settle(agent, event, verb, **body)
     return str(event["event_id"])
 
 
 def reject(agent: Caller, reason: str = "broken", **message: Any) -> str:
-    return settle(agent, "reject", {"reason": reason}, **message)
+    return publish_and_settle(agent, "reject", {"reason": reason}, **message)
 
 
 def list_ids(cli: ServerCli, *filters: str) -> list[str]:
@@ -85,7 +84,7 @@ def test_redrive_and_discard_finish_without_a_server(
 
 def test_redrive_fails_if_an_event_needs_force(cli: ServerCli, alice: Caller) -> None:
     event_id = reject(alice, ordering_key="k")
-    settle(alice, "ack", {}, ordering_key="k")
+    publish_and_settle(alice, "ack", {}, ordering_key="k")
     redrive = f"quarantine redrive --tenant acme {event_id}"
     assert cli.json(redrive, status=1)["later_settled"] == 1
     assert cli.json(redrive, "--force")["done"] == 1
@@ -115,7 +114,7 @@ def test_redrive_warns_of_attempts_that_may_have_taken_effect(
 ) -> None:
     for outcome in ("none", "unknown"):
         error = {"code": "E", "message": "Timed out", "outcome": outcome, "reference": "ch_1"}
-        event_id = settle(alice, "release", {"error": error}, max_attempts=1)
+        event_id = publish_and_settle(alice, "release", {"error": error}, max_attempts=1)
         assert "reference=ch_1" in cli.run(f"quarantine show --tenant acme {event_id}").stdout
         preview = cli.run("quarantine redrive --tenant acme --all --dry-run")
         assert ("taken effect" in preview.stderr) == (outcome == "unknown")

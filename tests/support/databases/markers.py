@@ -11,12 +11,13 @@ from restante.models.base import TABLE_PREFIX
 from restante.storage.transaction import Database
 
 
-def dump_tables(database: Database) -> dict[str, list[Any]]:
-    """Return the rows of every table, by the table's name without its prefix."""
+def dump_tables(database: Database, *left_out: str) -> dict[str, list[Any]]:
+    """Return the rows of every table that is not left out. Table names have no prefix."""
     return database.run(
         lambda session: {
             name.removeprefix(TABLE_PREFIX): list(session.execute(select(table)))
             for name, table in metadata.tables.items()
+            if name.removeprefix(TABLE_PREFIX) not in left_out
         }
     )
 

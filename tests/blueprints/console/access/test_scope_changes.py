@@ -15,13 +15,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
-from tests.support.world import Caller, World, unknown_id, verbs
-
-
-@pytest.fixture
-def setup(world: World) -> ScopeSetup:
-    agent = world.agent("acme", "laptop", verbs("main", "read", "claim", "publish"))
-    return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
+from tests.support.world import Caller, unknown_id
 
 
 def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Caller) -> None:

@@ -4,21 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from restante.models.members import Role
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.members import PREVIEW, ScopeSetup
-from tests.support.world import World, verbs
+from tests.support.world import verbs
 
 pytestmark = pytest.mark.quick
 
 GRANTED = {"class": "panel granted"}
-
-
-@pytest.fixture
-def setup(world: World) -> ScopeSetup:
-    agent = world.agent("acme", "laptop", verbs("main", "read", "claim", "publish"))
-    return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
 
 def test_list_shows_direct_and_wildcard_grants(setup: ScopeSetup) -> None:

@@ -11,7 +11,7 @@ from restante.callbacks.excerpts import build_excerpt
 from restante.egress.errors import FailureCause
 from restante.models.callbacks import CallbackResponse
 from tests.blueprints.console.support.browser import audit_entries, signed_in
-from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
+from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.administration import administrator, run_bulk_jobs
 from tests.blueprints.support.callbacks import call_out_to, http, run_relay_once
 from tests.support.jobs import make_job
@@ -20,16 +20,11 @@ from tests.support.world import World
 BODY = b"<script>alert(1)</script> cannot book DE89 \xff\x00"
 
 
-@pytest.fixture
-def setup(world: World) -> CallbackSetup:
-    return make_callback_setup(world)
-
-
-def fail_delivery(setup: CallbackSetup) -> tuple[str, str]:
+def fail_delivery(webhook: CallbackSetup) -> tuple[str, str]:
     """Fail one delivery with `BODY`, and return the IDs of the callback and the event."""
-    callback_id, event_id = setup.approve_new(), setup.publish()
-    setup.respond_with(502, BODY)
-    assert run_relay_once(setup.outside) == 1
+    callback_id, event_id = webhook.approve_new(), webhook.publish()
+    webhook.respond_with(502, BODY)
+    assert run_relay_once(webhook.outside) == 1
     return callback_id, event_id
 
 
@@ -44,78 +39,80 @@ def erase_event(world: World, event_id: str) -> None:
     assert response.status_code == 200, response.text
 
 
-def test_attempts_name_their_event(setup: CallbackSetup) -> None:
-    callback_id, event_id = fail_delivery(setup)
-    for path in (setup.open_latest_attempt(callback_id), f"/callbacks/{callback_id}"):
-        setup.admin.get(path)
-        assert setup.admin.page.one("a", href=f"/events/{event_id}").text == "#1 note"
+def test_attempts_name_their_event(webhook: CallbackSetup) -> None:
+    callback_id, event_id = fail_delivery(webhook)
+    for path in (webhook.open_latest_attempt(callback_id), f"/callbacks/{callback_id}"):
+        webhook.admin.get(path)
+        assert webhook.admin.page.one("a", href=f"/events/{event_id}").text == "#1 note"
 
 
-def test_attempt_shows_headers_without_signatures(setup: CallbackSetup) -> None:
-    callback_id, event_id = fail_delivery(setup)
-    setup.open_latest_attempt(callback_id)
-    text = setup.admin.page.text
+def test_attempt_shows_headers_without_signatures(webhook: CallbackSetup) -> None:
+    callback_id, event_id = fail_delivery(webhook)
+    webhook.open_latest_attempt(callback_id)
+    text = webhook.admin.page.text
     for expected in ("HTTP 502 Bad Gateway", f"webhook-id {event_id}", "Next retry"):
         assert expected in text
     for name in ("webhook-signature", "signature", "content-digest"):
         assert f" {name} Not stored" in text
 
 
-def test_excerpt_is_escaped_audited_and_only_for_admins(setup: CallbackSetup) -> None:
-    callback_id, event_id = fail_delivery(setup)
-    path = setup.open_latest_attempt(callback_id)
-    assert "DE89" not in setup.admin.answer.text
-    html = setup.admin.post(f"{path}/response", {"csrf": setup.admin.token()}).text
+def test_excerpt_is_escaped_audited_and_only_for_admins(webhook: CallbackSetup) -> None:
+    callback_id, event_id = fail_delivery(webhook)
+    path = webhook.open_latest_attempt(callback_id)
+    assert "DE89" not in webhook.admin.answer.text
+    html = webhook.admin.post(f"{path}/response", {"csrf": webhook.admin.token()}).text
     assert "&lt;script&gt;alert(1)&lt;/script&gt; cannot book DE89 \ufffd\\u0000" in html
-    entry = audit_entries(setup.world)[-1]
+    entry = audit_entries(webhook.world)[-1]
     assert (entry.action, entry.target) == ("payload.read", event_id)
 
-    member = signed_in(setup.world, email="operator@example.com")
+    member = signed_in(webhook.world, email="operator@example.com")
     assert "Show response" not in member.get(path).text
     assert member.post(f"{path}/response", {"csrf": member.token()}).status_code == 403
-    assert "DE89" not in setup.agent.get(f"A/callbacks/{callback_id}/attempts").text
-    setup.does(callback_id, "reject")
-    assert "DE89" not in setup.admin.post(f"{path}/response", {"csrf": setup.admin.token()}).text
+    assert "DE89" not in webhook.agent.get(f"A/callbacks/{callback_id}/attempts").text
+    webhook.does(callback_id, "reject")
+    assert (
+        "DE89" not in webhook.admin.post(f"{path}/response", {"csrf": webhook.admin.token()}).text
+    )
 
 
-def test_excerpt_is_erased_with_its_event(setup: CallbackSetup) -> None:
-    _, event_id = fail_delivery(setup)
-    assert count_excerpts(setup.world) == 1
-    erase_event(setup.world, event_id)
-    assert count_excerpts(setup.world) == 0
+def test_excerpt_is_erased_with_its_event(webhook: CallbackSetup) -> None:
+    _, event_id = fail_delivery(webhook)
+    assert count_excerpts(webhook.world) == 1
+    erase_event(webhook.world, event_id)
+    assert count_excerpts(webhook.world) == 0
 
 
-def test_excerpt_of_a_test_delivery_is_erased_with_its_agent(setup: CallbackSetup) -> None:
-    callback_id, world = setup.approve_new(), setup.world
-    setup.respond_with(200, BODY)
-    setup.does(callback_id, "test")
+def test_excerpt_of_a_test_delivery_is_erased_with_its_agent(webhook: CallbackSetup) -> None:
+    callback_id, world = webhook.approve_new(), webhook.world
+    webhook.respond_with(200, BODY)
+    webhook.does(callback_id, "test")
     assert count_excerpts(world) == 1
     service = administrator(world, "acme", "privacy", "tenant:data:erase", "tenant:agents:write")
-    service.post(f"admin/agents/{setup.agent.id}/remove")
-    service.post(f"admin/agents/{setup.agent.id}/erase", {"reason": "Requested"})
+    service.post(f"admin/agents/{webhook.agent.id}/remove")
+    service.post(f"admin/agents/{webhook.agent.id}/erase", {"reason": "Requested"})
     run_bulk_jobs(world)
     assert count_excerpts(world) == 0
 
 
 def test_excerpt_is_not_stored_if_the_event_is_erased_during_the_request(
-    setup: CallbackSetup,
+    webhook: CallbackSetup,
 ) -> None:
-    setup.approve_new()
-    setup.publish()
+    webhook.approve_new()
+    webhook.publish()
 
     def erase_then_fail(event: dict[str, Any]) -> bytes:
-        erase_event(setup.world, event["event_id"])
+        erase_event(webhook.world, event["event_id"])
         return http(BODY, status=500)
 
-    setup.outside.receiver.answering = erase_then_fail
-    assert run_relay_once(setup.outside) == 1
-    assert count_excerpts(setup.world) == 0
+    webhook.outside.receiver.answering = erase_then_fail
+    assert run_relay_once(webhook.outside) == 1
+    assert count_excerpts(webhook.world) == 0
 
 
-def test_excerpt_is_pruned_after_three_days(setup: CallbackSetup) -> None:
-    fail_delivery(setup)
-    setup.world.pass_time(3 * 86_400 + 1)
-    assert make_job("cleanup", setup.world.state.database).run_once()["callback_response"] == 1
+def test_excerpt_is_pruned_after_three_days(webhook: CallbackSetup) -> None:
+    fail_delivery(webhook)
+    webhook.world.pass_time(3 * 86_400 + 1)
+    assert make_job("cleanup", webhook.world.state.database).run_once()["callback_response"] == 1
 
 
 def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:
@@ -128,9 +125,9 @@ def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:
 
 
 @pytest.mark.slow
-def test_network_causes_are_shown_only_to_admins(setup: CallbackSetup) -> None:
-    callback_id = setup.approve_new()
-    member = signed_in(setup.world, email="operator@example.com")
+def test_network_causes_are_shown_only_to_admins(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new()
+    member = signed_in(webhook.world, email="operator@example.com")
     cases: list[tuple[dict[str, Any], FailureCause | None, str]] = [
         ({"error": "no such host"}, None, "DNS lookup failed"),
         ({"answers": [["10.0.0.7"]]}, None, "Blocked by the address policy"),
@@ -138,15 +135,15 @@ def test_network_causes_are_shown_only_to_admins(setup: CallbackSetup) -> None:
         ({}, FailureCause.TLS, "TLS failed"),
         ({}, FailureCause.TIMEOUT, "Timed out"),
     ]
-    setup.publish()
+    webhook.publish()
     for network, cause, label in cases:
-        outside = call_out_to(setup.world, **network)
+        outside = call_out_to(webhook.world, **network)
         outside.receiver.failing = cause
-        setup.world.pass_time(40)
+        webhook.world.pass_time(40)
         assert run_relay_once(outside) == 1
-        path = setup.open_latest_attempt(callback_id)
-        assert f"Not delivered: {label}" in setup.admin.page.text
-        assert "10.0.0.7" not in setup.admin.answer.text
+        path = webhook.open_latest_attempt(callback_id)
+        assert f"Not delivered: {label}" in webhook.admin.page.text
+        assert "10.0.0.7" not in webhook.admin.answer.text
         member.get(path)
         assert "Not delivered: No response" in member.page.text
         assert "Duration \N{EN DASH}" in member.page.text

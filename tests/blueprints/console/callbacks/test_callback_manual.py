@@ -19,7 +19,7 @@ from restante.callbacks.scheduler import Capacity
 from restante.models.callbacks import Callback
 from restante_agent.callbacks import ChallengeResponse, Verifier
 from tests.blueprints.console.support.browser import actions, signed_in
-from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
+from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.callbacks import SECRET, http, make_relay, registered, run_relay_once
 from tests.restante.egress.servers import egress_to, serving
 from tests.support.world import World
@@ -27,20 +27,15 @@ from tests.support.world import World
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 
 
-@pytest.fixture
-def setup(world: World) -> CallbackSetup:
-    return make_callback_setup(world)
-
-
 def update_callbacks(world: World, **values: Any) -> None:
     world.state.database.run(lambda s: s.execute(update(Callback).values(values)))
 
 
 def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(
-    setup: CallbackSetup, tmp_path: Path
+    webhook: CallbackSetup, tmp_path: Path
 ) -> None:
-    world, callback_id, authority = setup.world, setup.approve_new(), trustme.CA()
-    event_id = setup.publish()
+    world, callback_id, authority = webhook.world, webhook.approve_new(), trustme.CA()
+    event_id = webhook.publish()
     authority.cert_pem.write_to_path(ca_file := tmp_path / "ca.pem")
 
     def respond(connection: ssl.SSLSocket) -> None:
@@ -53,8 +48,8 @@ def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(
             egress, state = egress_to(server, ca_file=trusted), world.state
             challenger = Challenger(state.database, egress, state.challenger.secrets)
             world.app.extensions["restante"] = replace(state, challenger=challenger)
-            setup.admin.get(setup.does(callback_id, "test").headers["Location"])
-            assert expected in setup.admin.page.text
+            webhook.admin.get(webhook.does(callback_id, "test").headers["Location"])
+            assert expected in webhook.admin.page.text
 
     (request,) = server.requests
     head, _, body = request.partition(b"\r\n\r\n")
@@ -62,99 +57,99 @@ def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(
     assert Webhook(SECRET).verify(body, headers)["type"] == "callback_test"
     verifier = Verifier(secrets=[SECRET], jwks=world.client.get("/oauth/jwks.json").json)
     assert isinstance(verifier.verify("POST", server.url, headers, body), ChallengeResponse)
-    event = setup.agent.get(f"A/inbox/{event_id}").json
+    event = webhook.agent.get(f"A/inbox/{event_id}").json
     assert (event["status"], event["attempts"]) == ("pending", 0)
     assert actions(world).count(("callback.test", "done")) == 2
 
 
-def test_failed_tests_change_nothing_and_are_rate_limited(setup: CallbackSetup) -> None:
-    callback_id = setup.approve_new()
-    before = setup.row(callback_id)._asdict()
-    setup.respond_with(410)
-    statuses = [setup.does(callback_id, "test").status_code for _ in range(BURST + 1)]
+def test_failed_tests_change_nothing_and_are_rate_limited(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new()
+    before = webhook.row(callback_id)._asdict()
+    webhook.respond_with(410)
+    statuses = [webhook.does(callback_id, "test").status_code for _ in range(BURST + 1)]
     assert statuses == [303] * BURST + [409]
-    assert "too many test deliveries and retries. Nothing was sent." in setup.admin.page.text
-    assert "Ready:" in setup.admin.page.text
-    assert setup.row(callback_id)._asdict() | {"manual_limit_resets_at": None} == before
-    assert setup.agent.get(f"A/callbacks/{callback_id}/attempts").json["attempts"] == []
-    setup.world.pass_time(30)
-    assert setup.does(callback_id, "test").status_code == 303
+    assert "too many test deliveries and retries. Nothing was sent." in webhook.admin.page.text
+    assert "Ready:" in webhook.admin.page.text
+    assert webhook.row(callback_id)._asdict() | {"manual_limit_resets_at": None} == before
+    assert webhook.agent.get(f"A/callbacks/{callback_id}/attempts").json["attempts"] == []
+    webhook.world.pass_time(30)
+    assert webhook.does(callback_id, "test").status_code == 303
 
 
-def test_submitting_the_test_form_twice_sends_one_request(setup: CallbackSetup) -> None:
-    path = f"/callbacks/{setup.approve_new()}/test"
-    setup.respond_with(204)
-    form = {"csrf": setup.admin.token(), "form_key": "same"}
-    first, second = (setup.admin.post(path, form).headers["Location"] for _ in range(2))
+def test_submitting_the_test_form_twice_sends_one_request(webhook: CallbackSetup) -> None:
+    path = f"/callbacks/{webhook.approve_new()}/test"
+    webhook.respond_with(204)
+    form = {"csrf": webhook.admin.token(), "form_key": "same"}
+    first, second = (webhook.admin.post(path, form).headers["Location"] for _ in range(2))
     assert first == second
-    assert [body["type"] for body in setup.outside.receiver.bodies[1:]] == ["callback_test"]
+    assert [body["type"] for body in webhook.outside.receiver.bodies[1:]] == ["callback_test"]
 
 
-def test_unapproved_callbacks_and_operators_cannot_test_or_retry(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    member = signed_in(setup.world, email="operator@example.com")
+def test_unapproved_callbacks_and_operators_cannot_test_or_retry(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    member = signed_in(webhook.world, email="operator@example.com")
     for step in ("test", "retry"):
-        assert setup.does(callback_id, step).status_code == 409
+        assert webhook.does(callback_id, step).status_code == 409
         form = {"csrf": member.token()}
         assert member.post(f"/callbacks/{callback_id}/{step}", form).status_code == 403
-    assert len(setup.outside.receiver.addresses) == 1, "only the challenge connected"
+    assert len(webhook.outside.receiver.addresses) == 1, "only the challenge connected"
 
 
 def test_test_delivery_is_not_sent_if_the_callback_is_rejected_meanwhile(
-    setup: CallbackSetup,
+    webhook: CallbackSetup,
 ) -> None:
-    callback_id = setup.approve_new()
+    callback_id = webhook.approve_new()
     rejected = {"status": "rejected", "due_at": None, "challenge_due_at": None}
-    setup.outside.receiver.dialled = lambda: update_callbacks(setup.world, **rejected)
-    assert setup.does(callback_id, "test").status_code == 409
-    assert len(setup.outside.receiver.requests) == 1
+    webhook.outside.receiver.dialled = lambda: update_callbacks(webhook.world, **rejected)
+    assert webhook.does(callback_id, "test").status_code == 409
+    assert len(webhook.outside.receiver.requests) == 1
 
 
 @pytest.mark.parametrize("status", [502, 422])
 def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
-    setup: CallbackSetup, status: int, monkeypatch: pytest.MonkeyPatch
+    webhook: CallbackSetup, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The random backoffs of the callback and of the event can otherwise be zero.
     monkeypatch.setattr("random.uniform", max)
     monkeypatch.setattr("random.random", lambda: 1.0)
-    callback_id = setup.approve_new()
-    event_id = setup.publish(backoff={"base_seconds": 300, "max_seconds": 600})
-    setup.respond_with(status)
-    assert run_relay_once(setup.outside) == 1
-    setup.world.pass_time(2)
-    assert f"Failing: last delivery returned HTTP {status}. Next retry within" in setup.page(
+    callback_id = webhook.approve_new()
+    event_id = webhook.publish(backoff={"base_seconds": 300, "max_seconds": 600})
+    webhook.respond_with(status)
+    assert run_relay_once(webhook.outside) == 1
+    webhook.world.pass_time(2)
+    assert f"Failing: last delivery returned HTTP {status}. Next retry within" in webhook.page(
         callback_id
     )
-    assert "Retry now" in setup.admin.page.buttons()
+    assert "Retry now" in webhook.admin.page.buttons()
 
-    setup.respond_with(204)
+    webhook.respond_with(204)
     for message in ("The retry has started.", "No delivery is waiting for a retry."):
-        setup.does(callback_id, "retry")
-        assert message in setup.admin.follow().text
-    assert run_relay_once(setup.outside) == 1
-    assert setup.agent.get(f"A/inbox/{event_id}").json["status"] == "completed"
-    assert actions(setup.world).count(("callback.retry", "done")) == 1
+        webhook.does(callback_id, "retry")
+        assert message in webhook.admin.follow().text
+    assert run_relay_once(webhook.outside) == 1
+    assert webhook.agent.get(f"A/inbox/{event_id}").json["status"] == "completed"
+    assert actions(webhook.world).count(("callback.retry", "done")) == 1
 
 
-def test_retry_now_leaves_a_running_lease_alone(setup: CallbackSetup) -> None:
-    callback_id = setup.approve_new()
-    setup.publish()
-    setup.respond_with(502)
-    run_relay_once(setup.outside)
-    setup.does(callback_id, "retry")
-    relay = make_relay(setup.outside)
+def test_retry_now_leaves_a_running_lease_alone(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new()
+    webhook.publish()
+    webhook.respond_with(502)
+    run_relay_once(webhook.outside)
+    webhook.does(callback_id, "retry")
+    relay = make_relay(webhook.outside)
     (lease,) = relay.acquire_leases(Capacity()).leases
-    before = setup.row(callback_id)
-    setup.does(callback_id, "retry")
-    assert setup.row(callback_id) == before
+    before = webhook.row(callback_id)
+    webhook.does(callback_id, "retry")
+    assert webhook.row(callback_id) == before
     assert relay.run_lease(lease) == 1
 
 
-def test_sdk_passes_an_event_with_the_test_type_to_the_handler(setup: CallbackSetup) -> None:
-    setup.approve_new()
-    setup.publish(type="callback_test")
-    setup.respond_with(204)
-    run_relay_once(setup.outside)
-    head, _, body = setup.outside.receiver.requests[-1].partition(b"\r\n\r\n")
+def test_sdk_passes_an_event_with_the_test_type_to_the_handler(webhook: CallbackSetup) -> None:
+    webhook.approve_new()
+    webhook.publish(type="callback_test")
+    webhook.respond_with(204)
+    run_relay_once(webhook.outside)
+    head, _, body = webhook.outside.receiver.requests[-1].partition(b"\r\n\r\n")
     headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n")[1:])
     assert Verifier(secrets=[SECRET]).verify("POST", "", headers, body).body == json.loads(body)

@@ -7,32 +7,27 @@ from datetime import timedelta
 import pytest
 
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
+from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.callbacks import registered
 from tests.support.world import World, verbs
 
 pytestmark = pytest.mark.quick
 
 
-@pytest.fixture
-def setup(world: World) -> CallbackSetup:
-    return make_callback_setup(world)
-
-
-def test_reject_needs_confirmation_and_warns_it_is_final(setup: CallbackSetup) -> None:
-    setup.page(registered(setup.agent))
-    more = setup.admin.page.one("div", id="decision").one("details")
+def test_reject_needs_confirmation_and_warns_it_is_final(webhook: CallbackSetup) -> None:
+    webhook.page(registered(webhook.agent))
+    more = webhook.admin.page.one("div", id="decision").one("details")
     assert "open" not in more.attributes
     assert more.one("summary").text == "Reject…"
     assert "You cannot undo this." in more.text
     assert more.buttons() == ["Reject callback"]
-    assert "Reject" not in setup.admin.page.buttons()
+    assert "Reject" not in webhook.admin.page.buttons()
 
 
-def test_approval_reminder_is_shown_only_to_admins(setup: CallbackSetup, world: World) -> None:
-    registered(setup.agent)
+def test_approval_reminder_is_shown_only_to_admins(webhook: CallbackSetup, world: World) -> None:
+    registered(webhook.agent)
     for browser, expected in (
-        (setup.admin, True),
+        (webhook.admin, True),
         (signed_in(world, email="other@example.com"), False),
     ):
         browser.get("/overview")
@@ -44,15 +39,15 @@ def test_approval_reminder_is_shown_only_to_admins(setup: CallbackSetup, world: 
 
 
 def test_agent_with_active_callback_is_not_shown_as_away(
-    setup: CallbackSetup, world: World, monkeypatch: pytest.MonkeyPatch
+    webhook: CallbackSetup, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    callback_id = registered(setup.agent)
-    setup.does(callback_id, "approve")
-    world.agent("acme", "bob", verbs("main", "publish")).publish(setup.agent)
-    setup.admin.get(f"/inboxes/{setup.agent.id}")
-    assert setup.admin.page.one("h1").text.split() == ["classifier", "Callback"]
-    setup.admin.get("/inboxes?state=away")
-    assert "classifier" not in setup.admin.page.one("main").text
+    callback_id = registered(webhook.agent)
+    webhook.does(callback_id, "approve")
+    world.agent("acme", "bob", verbs("main", "publish")).publish(webhook.agent)
+    webhook.admin.get(f"/inboxes/{webhook.agent.id}")
+    assert webhook.admin.page.one("h1").text.split() == ["classifier", "Callback"]
+    webhook.admin.get("/inboxes?state=away")
+    assert "classifier" not in webhook.admin.page.one("main").text
     monkeypatch.setattr("restante.reporting.alerts.LONG_WAIT", timedelta(0))
-    setup.admin.get("/overview")
-    assert "is offline and has pending events" not in setup.admin.page.text
+    webhook.admin.get("/overview")
+    assert "is offline and has pending events" not in webhook.admin.page.text

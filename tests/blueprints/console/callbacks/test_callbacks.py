@@ -20,16 +20,11 @@ from tests.blueprints.console.support.browser import (
     audit_entries,
     signed_in,
 )
-from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
+from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.callbacks import SECRET, call_out_to, register, registered
-from tests.support.world import World, unknown_id
+from tests.support.world import unknown_id
 
 STEPS = ("approve", "reject", "suspend", "resume", "challenge", "secret")
-
-
-@pytest.fixture
-def setup(world: World) -> CallbackSetup:
-    return make_callback_setup(world)
 
 
 def progress_steps(browser: Browser) -> list[tuple[str, str]]:
@@ -42,34 +37,34 @@ def progress_steps(browser: Browser) -> list[tuple[str, str]]:
     return [(item.all("b")[0].text, item.attributes["class"]) for item in way.all("li")]
 
 
-def test_pending_callbacks_are_listed_first_and_counted_in_nav(setup: CallbackSetup) -> None:
+def test_pending_callbacks_are_listed_first_and_counted_in_nav(webhook: CallbackSetup) -> None:
     hosts = [f"https://h{n}.example.com/in" for n in range(3)]
-    first, second, third = (registered(setup.agent, url=url, mode="notify") for url in hosts)
-    setup.does(first, "approve")
-    setup.admin.get("/callbacks")
+    first, second, third = (registered(webhook.agent, url=url, mode="notify") for url in hosts)
+    webhook.does(first, "approve")
+    webhook.admin.get("/callbacks")
     shown = [
-        [r.one("a").text for r in t.all("th", scope="row")] for t in setup.admin.page.all("table")
+        [r.one("a").text for r in t.all("th", scope="row")] for t in webhook.admin.page.all("table")
     ]
     assert shown == [["h1.example.com/in", "h2.example.com/in"], ["h0.example.com/in"]]
-    rail = setup.admin.page.one("nav", **{"aria-label": "Console"})
+    rail = webhook.admin.page.one("nav", **{"aria-label": "Console"})
     assert rail.one("a", href="/callbacks").text == "Webhook callbacks 2 pending approval"
-    setup.admin.get("/callbacks?state=active")
-    assert [row.one("a").text for row in setup.admin.page.all("th", scope="row")] == [
+    webhook.admin.get("/callbacks?state=active")
+    assert [row.one("a").text for row in webhook.admin.page.all("th", scope="row")] == [
         "h0.example.com/in"
     ]
-    setup.admin.get("/callbacks?state=suspended")
-    assert "No callbacks are suspended" in setup.admin.page.text
-    assert setup.admin.get("/callbacks?page=forged").status_code == 404
-    setup.does(second, "reject")
-    setup.does(third, "reject")
-    setup.admin.get("/callbacks")
-    assert "Pending approval" not in [item.text for item in setup.admin.page.all("h2")]
+    webhook.admin.get("/callbacks?state=suspended")
+    assert "No callbacks are suspended" in webhook.admin.page.text
+    assert webhook.admin.get("/callbacks?page=forged").status_code == 404
+    webhook.does(second, "reject")
+    webhook.does(third, "reject")
+    webhook.admin.get("/callbacks")
+    assert "Pending approval" not in [item.text for item in webhook.admin.page.all("h2")]
 
 
-def test_detail_shows_challenge_result_and_effect_of_approval(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent, projects=["main"], max_in_flight=20)
-    text = setup.page(callback_id)
-    assert progress_steps(setup.admin) == [
+def test_detail_shows_challenge_result_and_effect_of_approval(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent, projects=["main"], max_in_flight=20)
+    text = webhook.page(callback_id)
+    assert progress_steps(webhook.admin) == [
         ("Registered", "done"),
         ("Challenge passed", "done"),
         ("Pending approval", "now"),
@@ -82,42 +77,44 @@ def test_detail_shows_challenge_result_and_effect_of_approval(setup: CallbackSet
         "up to 20 events at a time",
     ):
         assert expected in text.replace("\N{NO-BREAK SPACE}", " "), expected
-    assert "8.8.8.8" not in setup.admin.answer.text
-    assert not re.search(r"\b\d{1,3}(\.\d{1,3}){3}\b", setup.admin.page.one("main").text)
-    assert setup.admin.page.buttons().count("Approve callback") == 1
-    setup.admin.get("/callbacks")
-    assert not {"pending_approval", "challenge_failed"} & set(setup.admin.page.text.split())
+    assert "8.8.8.8" not in webhook.admin.answer.text
+    assert not re.search(r"\b\d{1,3}(\.\d{1,3}){3}\b", webhook.admin.page.one("main").text)
+    assert webhook.admin.page.buttons().count("Approve callback") == 1
+    webhook.admin.get("/callbacks")
+    assert not {"pending_approval", "challenge_failed"} & set(webhook.admin.page.text.split())
 
 
 @pytest.mark.slow
-def test_admin_can_approve_suspend_resume_and_reject(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
+def test_admin_can_approve_suspend_resume_and_reject(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
     for step, action, status, mark in (
         ("approve", "callback.approve", "active", "ok"),
         ("suspend", "callback.suspend", "suspended", "exit"),
         ("resume", "callback.resume", "active", "ok"),
         ("reject", "callback.reject", "rejected", "exit"),
     ):
-        setup.page(callback_id)
-        forms = [form.attributes["action"] for form in setup.admin.page.all("form", method="post")]
+        webhook.page(callback_id)
+        forms = [
+            form.attributes["action"] for form in webhook.admin.page.all("form", method="post")
+        ]
         here = f"/callbacks/{callback_id}/"
         if step != "reject":
             assert f"{here}{step}" in forms
-        response = setup.does(callback_id, step, why=f"because of {step}")
+        response = webhook.does(callback_id, step, why=f"because of {step}")
         assert (response.status_code, response.headers["Location"]) == (
             303,
             f"/callbacks/{callback_id}",
         )
-        row = setup.row(callback_id)
+        row = webhook.row(callback_id)
         assert (row.status, row.status_reason) == (status, f"because of {step}")
-        assert actions(setup.world)[-1] == (action, "done")
-        text = setup.page(callback_id)
+        assert actions(webhook.world)[-1] == (action, "done")
+        text = webhook.page(callback_id)
         assert f"because of {step}" in text
-        assert mark in [mark for _, mark in progress_steps(setup.admin)]
+        assert mark in [mark for _, mark in progress_steps(webhook.admin)]
 
 
-def test_overview_reports_pending_and_suspended_callbacks(setup: CallbackSetup) -> None:
-    callback_id, browser = registered(setup.agent), setup.admin
+def test_overview_reports_pending_and_suspended_callbacks(webhook: CallbackSetup) -> None:
+    callback_id, browser = registered(webhook.agent), webhook.admin
 
     def told() -> dict[str, str]:
         browser.get("/overview")
@@ -135,67 +132,67 @@ def test_overview_reports_pending_and_suspended_callbacks(setup: CallbackSetup) 
         ("approve", {}),
         ("suspend", {"1 callback is suspended": suspended}),
     ):
-        setup.page(callback_id)
-        setup.does(callback_id, step)
+        webhook.page(callback_id)
+        webhook.does(callback_id, step)
         assert told() == then
     browser.get(suspended)
     assert f"/callbacks/{callback_id}" in [a.attributes["href"] for a in browser.page.all("a")]
 
 
 @pytest.mark.parametrize("why", ["", "   ", "x" * 501])
-def test_decision_without_valid_reason_returns_422(setup: CallbackSetup, why: str) -> None:
-    add_colleague(setup.world)
-    callback_id = registered(setup.agent)
-    response = setup.does(callback_id, "approve", why=why)
+def test_decision_without_valid_reason_returns_422(webhook: CallbackSetup, why: str) -> None:
+    add_colleague(webhook.world)
+    callback_id = registered(webhook.agent)
+    response = webhook.does(callback_id, "approve", why=why)
     assert response.status_code == 422
-    assert "Enter a reason" in setup.admin.page.text
-    assert setup.row(callback_id).status == "pending_approval"
+    assert "Enter a reason" in webhook.admin.page.text
+    assert webhook.row(callback_id).status == "pending_approval"
 
 
-def test_conflicting_decision_returns_409_with_explanation(setup: CallbackSetup) -> None:
-    first = registered(setup.agent)
-    second = registered(setup.agent, url="https://b.example.com/in")
-    assert "Another callback" not in setup.page(second)
-    assert setup.does(first, "approve").status_code == 303
-    assert "Another callback already delivers" in setup.page(second)
-    response = setup.does(second, "approve", why="the other one")
+def test_conflicting_decision_returns_409_with_explanation(webhook: CallbackSetup) -> None:
+    first = registered(webhook.agent)
+    second = registered(webhook.agent, url="https://b.example.com/in")
+    assert "Another callback" not in webhook.page(second)
+    assert webhook.does(first, "approve").status_code == 303
+    assert "Another callback already delivers" in webhook.page(second)
+    response = webhook.does(second, "approve", why="the other one")
     assert response.status_code == 409
-    assert "already delivers this agent" in setup.admin.page.text
-    assert setup.admin.page.one("textarea", id="why").raw.strip() == "the other one"
-    assert setup.row(second).status == "pending_approval"
-    assert setup.does(second, "resume").status_code == 409
-    assert setup.does(first, "suspend").status_code == 303
-    call_out_to(setup.world, error="it is not there")
-    response = setup.does(first, "resume")
+    assert "already delivers this agent" in webhook.admin.page.text
+    assert webhook.admin.page.one("textarea", id="why").raw.strip() == "the other one"
+    assert webhook.row(second).status == "pending_approval"
+    assert webhook.does(second, "resume").status_code == 409
+    assert webhook.does(first, "suspend").status_code == 303
+    call_out_to(webhook.world, error="it is not there")
+    response = webhook.does(first, "resume")
     assert response.status_code == 409
-    assert "host no longer resolves" in setup.admin.page.text
-    assert "challenge failed" not in setup.admin.page.text
-    assert setup.row(first).status == "suspended"
+    assert "host no longer resolves" in webhook.admin.page.text
+    assert "challenge failed" not in webhook.admin.page.text
+    assert webhook.row(first).status == "suspended"
 
 
-def test_challenge_is_resent_outside_a_transaction(setup: CallbackSetup) -> None:
-    setup.outside.receiver.failing = FailureCause.TIMEOUT
-    refused = register(setup.agent)
+def test_challenge_is_resent_outside_a_transaction(webhook: CallbackSetup) -> None:
+    webhook.outside.receiver.failing = FailureCause.TIMEOUT
+    refused = register(webhook.agent)
     callback_id = refused.json["callback_id"]
-    text = setup.page(callback_id)
+    text = webhook.page(callback_id)
     assert "Failed. The connection failed" in text
-    assert progress_steps(setup.admin)[1] == ("Challenge failed", "bad")
-    assert setup.does(callback_id, "challenge").status_code == 409
-    assert "The challenge failed." in setup.admin.page.text
-    setup.outside.receiver.failing = None
-    answering = setup.outside.receiver.answering
+    assert progress_steps(webhook.admin)[1] == ("Challenge failed", "bad")
+    assert webhook.does(callback_id, "challenge").status_code == 409
+    assert "The challenge failed." in webhook.admin.page.text
+    webhook.outside.receiver.failing = None
+    answering = webhook.outside.receiver.answering
 
     def look(told: dict[str, Any]) -> bytes:
         # SQLite has one writer, so this would block if a transaction were open.
-        setup.world.state.database.run(
+        webhook.world.state.database.run(
             lambda s: s.execute(update(Callback).values(max_in_flight=Callback.max_in_flight))
         )
         return answering(told)
 
-    setup.outside.receiver.answering = look
-    assert setup.does(callback_id, "challenge").status_code == 303
-    assert setup.row(callback_id).status == "pending_approval"
-    entry = audit_entries(setup.world)[-1]
+    webhook.outside.receiver.answering = look
+    assert webhook.does(callback_id, "challenge").status_code == 303
+    assert webhook.row(callback_id).status == "pending_approval"
+    entry = audit_entries(webhook.world)[-1]
     assert (entry.action, entry.outcome, entry.actor_kind) == (
         "callback.challenge",
         "done",
@@ -203,36 +200,36 @@ def test_challenge_is_resent_outside_a_transaction(setup: CallbackSetup) -> None
     )
 
 
-def test_challenges_are_rate_limited_per_host(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    answers = [setup.does(callback_id, "challenge").status_code for _ in range(10)]
+def test_challenges_are_rate_limited_per_host(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    answers = [webhook.does(callback_id, "challenge").status_code for _ in range(10)]
     assert answers == [303] * 9 + [409]
-    assert "Nothing was sent." in setup.admin.page.text
+    assert "Nothing was sent." in webhook.admin.page.text
 
 
-def test_rotated_secret_is_shown_once_and_old_one_stays_valid(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    setup.does(callback_id, "secret")
-    response = setup.admin.follow()
+def test_rotated_secret_is_shown_once_and_old_one_stays_valid(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    webhook.does(callback_id, "secret")
+    response = webhook.admin.follow()
     assert response.status_code == 200
     assert "no-store" in response.headers["Cache-Control"]
     found = sorted(set(re.findall(r"whsec_[A-Za-z0-9+/=]+", response.text)))
     assert len(found) == 1
-    assert found[0] not in setup.admin.get(f"/callbacks/{callback_id}").text
-    assert SECRET not in setup.admin.answer.text
-    secrets = setup.world.state.challenger.secrets
-    raw = setup.row(callback_id).callback_id
-    live = setup.world.state.database.run(lambda s: secrets.load_live(s, raw, database_now(s)))
+    assert found[0] not in webhook.admin.get(f"/callbacks/{callback_id}").text
+    assert SECRET not in webhook.admin.answer.text
+    secrets = webhook.world.state.challenger.secrets
+    raw = webhook.row(callback_id).callback_id
+    live = webhook.world.state.database.run(lambda s: secrets.load_live(s, raw, database_now(s)))
     assert live == [found[0], SECRET]
-    assert actions(setup.world)[-1] == ("callback.secret", "done")
-    assert found[0] not in str(audit_entries(setup.world))
+    assert actions(webhook.world)[-1] == ("callback.secret", "done")
+    assert found[0] not in str(audit_entries(webhook.world))
 
 
-def test_attempts_show_their_outcome_and_are_paginated(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    setup.does(callback_id, "approve")
-    assert "No deliveries yet." in setup.page(callback_id)
-    raw = setup.row(callback_id).callback_id
+def test_attempts_show_their_outcome_and_are_paginated(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    webhook.does(callback_id, "approve")
+    assert "No deliveries yet." in webhook.page(callback_id)
+    raw = webhook.row(callback_id).callback_id
 
     def tried(session: Any) -> None:
         now = database_now(session)
@@ -251,78 +248,78 @@ def test_attempts_show_their_outcome_and_are_paginated(setup: CallbackSetup) -> 
                 )
             )
 
-    setup.world.state.database.run(tried)
-    setup.page(callback_id)
+    webhook.world.state.database.run(tried)
+    webhook.page(callback_id)
     seen = []
     while True:
-        rows = setup.admin.page.one("table", **{"class": "attempts"}).one("tbody").all("tr")
+        rows = webhook.admin.page.one("table", **{"class": "attempts"}).one("tbody").all("tr")
         seen += [int(row.all("td")[0].text.split()[1]) for row in rows]
-        more = setup.admin.page.all("a", rel="next")
+        more = webhook.admin.page.all("a", rel="next")
         if not more:
             break
-        assert setup.admin.get(more[0].attributes["href"]).status_code == 200
+        assert webhook.admin.get(more[0].attributes["href"]).status_code == 200
     assert seen == [219 - number for number in range(20)]
-    assert "HTTP 200 OK" in setup.admin.page.text
-    assert setup.admin.get(f"/callbacks/{callback_id}?page=forged").status_code == 404
+    assert "HTTP 200 OK" in webhook.admin.page.text
+    assert webhook.admin.get(f"/callbacks/{callback_id}?page=forged").status_code == 404
 
 
-def test_decisions_require_recent_authentication(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    token = setup.admin.token()
-    setup.world.pass_time(601)
-    setup.page(callback_id)
-    assert "Approve callback" in setup.admin.page.buttons()
+def test_decisions_require_recent_authentication(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    token = webhook.admin.token()
+    webhook.world.pass_time(601)
+    webhook.page(callback_id)
+    assert "Approve callback" in webhook.admin.page.buttons()
     for step in ("approve", "resume", "challenge", "secret"):
-        response = setup.admin.post(
+        response = webhook.admin.post(
             f"/callbacks/{callback_id}/{step}", {"csrf": token, "why": "agreed"}
         )
         assert response.headers["Location"].startswith("/sign-in/again"), step
-    assert setup.row(callback_id).status == "pending_approval"
+    assert webhook.row(callback_id).status == "pending_approval"
 
 
-def test_suspending_and_rejecting_need_no_recent_authentication(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    form = {"csrf": setup.admin.token(), "why": "agreed"}
-    setup.admin.post(f"/callbacks/{callback_id}/approve", form)
-    setup.world.pass_time(601)
+def test_suspending_and_rejecting_need_no_recent_authentication(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    form = {"csrf": webhook.admin.token(), "why": "agreed"}
+    webhook.admin.post(f"/callbacks/{callback_id}/approve", form)
+    webhook.world.pass_time(601)
     for step, status in (("suspend", "suspended"), ("reject", "rejected")):
-        setup.admin.post(f"/callbacks/{callback_id}/{step}", form)
-        assert setup.row(callback_id).status == status
+        webhook.admin.post(f"/callbacks/{callback_id}/{step}", form)
+        assert webhook.row(callback_id).status == status
 
 
-def test_member_can_view_but_not_change_callbacks(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent)
-    other = signed_in(setup.world, email="o@example.com")
+def test_member_can_view_but_not_change_callbacks(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent)
+    other = signed_in(webhook.world, email="o@example.com")
     other.get(f"/callbacks/{callback_id}")
     assert "Only a tenant admin can manage this callback." in other.page.text
     assert not [f for f in other.page.all("form") if callback_id in f.attributes.get("action", "")]
     form = {"csrf": other.token(), "why": "agreed"}
     for step in STEPS:
         assert other.post(f"/callbacks/{callback_id}/{step}", form).status_code == 403, step
-    assert setup.row(callback_id).status == "pending_approval"
+    assert webhook.row(callback_id).status == "pending_approval"
 
 
-def test_callbacks_of_other_tenants_return_404(setup: CallbackSetup) -> None:
-    one = registered(setup.agent)
-    setup.world.tenant("rival", "main")
-    rival = signed_in(setup.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
+def test_callbacks_of_other_tenants_return_404(webhook: CallbackSetup) -> None:
+    one = registered(webhook.agent)
+    webhook.world.tenant("rival", "main")
+    rival = signed_in(webhook.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     form = {"csrf": rival.token(), "why": "agreed"}
-    sent = len(setup.outside.receiver.requests)
+    sent = len(webhook.outside.receiver.requests)
     for callback_id in (one, unknown_id("cb"), "x"):
         assert rival.get(f"/callbacks/{callback_id}").status_code == 404
         for step in STEPS:
             assert rival.post(f"/callbacks/{callback_id}/{step}", form).status_code == 404, step
     rival.get("/callbacks")
     assert "No callbacks yet" in rival.page.text
-    assert len(setup.outside.receiver.requests) == sent
+    assert len(webhook.outside.receiver.requests) == sent
     secrets = select(CallbackSecret.secret_id)
-    found = setup.world.state.database.run(lambda s: s.execute(secrets).all())
+    found = webhook.world.state.database.run(lambda s: s.execute(secrets).all())
     assert len(found) == 1
 
 
-def test_untrusted_text_is_escaped(setup: CallbackSetup) -> None:
-    callback_id = registered(setup.agent, url="https://hooks.example.com/%3Cscript%3E?x=1")
-    setup.does(callback_id, "reject", why="<script>alert(1)</script> \u202eevil")
-    setup.page(callback_id)
-    assert not [s for s in setup.admin.page.all("script") if s.text]
-    assert "\\u202eevil" in setup.admin.page.text
+def test_untrusted_text_is_escaped(webhook: CallbackSetup) -> None:
+    callback_id = registered(webhook.agent, url="https://hooks.example.com/%3Cscript%3E?x=1")
+    webhook.does(callback_id, "reject", why="<script>alert(1)</script> \u202eevil")
+    webhook.page(callback_id)
+    assert not [s for s in webhook.admin.page.all("script") if s.text]
+    assert "\\u202eevil" in webhook.admin.page.text

@@ -16,7 +16,8 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.assignments import assign, read, settle_next
+from tests.blueprints.support.assignments import assign, read
+from tests.blueprints.support.events import settle_next
 from tests.support.world import Caller, World, unknown_id
 
 

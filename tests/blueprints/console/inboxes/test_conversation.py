@@ -16,7 +16,7 @@ from tests.blueprints.console.support.payloads import (
     set_redacted_paths,
     show_contents,
 )
-from tests.blueprints.support.assignments import settle_next
+from tests.blueprints.support.events import settle_next
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
 from tests.end_to_end.browser.seeded_conversation import CORRELATION_ID, add_conversation

@@ -6,6 +6,7 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.console.support.pages import row_headings
 from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -83,10 +84,6 @@ def sort_headers(browser) -> dict[str, tuple[str | None, str]]:
     }
 
 
-def names(browser) -> list[str]:
-    return [item.text for item in browser.page.all("th", scope="row")]
-
-
 @pytest.mark.slow
 def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, bob: Caller) -> None:
     world.agent("acme", "carol", verbs("main"))
@@ -98,7 +95,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
         *("Agent", "Pending", "Oldest pending", "In progress", "Quarantined", "Last seen")
     }
     assert sort_headers(browser)["Pending"] == ("descending", "/inboxes?state=active&order=back")
-    assert names(browser) == ["bob", "alice", "carol"], "the fullest first"
+    assert row_headings(browser) == ["bob", "alice", "carol"], "the fullest first"
     browser.get(sort_headers(browser)["Agent"][1])
     assert sort_headers(browser)["Agent"] == (
         "ascending",
@@ -112,15 +109,15 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     ):
         browser.get(sort_headers(browser)[title][1])
         assert {t: how for t, (how, _) in sort_headers(browser).items() if how} == {title: falls}
-        assert names(browser)[0] == "bob" or title == "Last seen"
-        assert names(browser)[-1] == "carol"
+        assert row_headings(browser)[0] == "bob" or title == "Last seen"
+        assert row_headings(browser)[-1] == "carol"
         assert browser.page.one("summary", id="chip-state").text == "Status Active"
         browser.get(sort_headers(browser)[title][1])
         assert sort_headers(browser)[title][0] != falls, title
         browser.get(sort_headers(browser)[title][1])
         assert sort_headers(browser)[title][0] == falls, title
     assert browser.get("/inboxes?sort=nonsense&order=nonsense").status_code == 200
-    assert names(browser) == ["bob", "alice", "carol"]
+    assert row_headings(browser) == ["bob", "alice", "carol"]
 
 
 @pytest.mark.slow
@@ -132,13 +129,13 @@ def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-&sort=pending")
     assert "25 agents." in browser.page.text
-    first = names(browser)
+    first = row_headings(browser)
     browser.get(browser.page.one("a", rel="next").attributes["href"])
     lying = [n for turn in (2, 1) for n in range(30) if n % 3 == turn]
     empty = [n for n in range(30) if n % 3 == 0]
-    assert first + names(browser) == [f"agent-{n:02}" for n in lying + empty]
+    assert first + row_headings(browser) == [f"agent-{n:02}" for n in lying + empty]
     browser.get(next(a.attributes["href"] for a in browser.page.all("a") if a.text == "First page"))
-    assert names(browser) == first
+    assert row_headings(browser) == first
 
 
 def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Caller) -> None:

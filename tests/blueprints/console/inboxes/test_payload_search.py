@@ -13,8 +13,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.payloads import IBAN, search_payloads, set_redacted_paths
-from tests.blueprints.support.assignments import settle_next
-from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.events import quarantine_events, settle_next
 from tests.support.world import Caller, World
 
 

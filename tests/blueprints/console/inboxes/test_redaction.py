@@ -7,8 +7,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import actions, add_colleague, signed_in
 from tests.blueprints.console.support.payloads import IBAN, open_payload, set_redacted_paths
-from tests.blueprints.support.assignments import settle_next
-from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.events import quarantine_events, settle_next
 from tests.support.world import Caller, World, unknown_id
 
 

@@ -22,8 +22,9 @@ from tests.blueprints.console.support.browser import Browser, make_member, signe
 from tests.blueprints.console.support.logins import device, poll_device
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change, step
-from tests.blueprints.support.asks import ask, settle, start
+from tests.blueprints.support.asks import ask, start
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.events import try_settle
 from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
@@ -44,7 +45,7 @@ class Scene:
 
     def release(self, **fields: Any) -> dict[str, Any]:
         event = start(self.ci, self.agent, ordering_key="k")
-        return dict(settle(self.agent, "release", event, **fields).json)
+        return dict(try_settle(self.agent, event, "release", **fields).json)
 
     def limit(self, **settings: Any) -> dict[str, Any]:
         assert change(self.admin, self.agent, **settings).status_code == 200

@@ -31,7 +31,7 @@ from tests.blueprints.console.support.passkeys import (
     make_passkey,
     present,
 )
-from tests.blueprints.support.side_effects import dump_tables
+from tests.support.databases.markers import dump_tables
 from tests.support.jobs import make_job
 from tests.support.world import World
 
@@ -235,10 +235,10 @@ def test_challenge_is_bound_to_its_browser_purpose_and_time(
 
 
 def test_anonymous_challenges_store_nothing(world: World) -> None:
-    before = dump_tables(world)
+    before = dump_tables(world.state.database)
     form = PasskeyForm.open(Browser(world), "/sign-in")
     assert form.fetch_options()["challenge"] != form.fetch_options()["challenge"]
-    assert dump_tables(world) == before
+    assert dump_tables(world.state.database) == before
 
 
 def test_counter_must_increase_once_it_is_in_use(world: World, key: Authenticator) -> None:

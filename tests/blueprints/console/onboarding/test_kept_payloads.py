@@ -18,7 +18,7 @@ from tests.blueprints.console.support.payloads import (
     set_redacted_paths,
     show_contents,
 )
-from tests.blueprints.support.assignments import settle_next
+from tests.blueprints.support.events import settle_next
 from tests.support.world import Caller, World, verbs
 
 WEEK = 7 * 86_400

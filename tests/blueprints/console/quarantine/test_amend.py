@@ -9,8 +9,8 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.administration import run_bulk_jobs
-from tests.blueprints.support.assignments import rejected_work, settle_next
-from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.assignments import rejected_work
+from tests.blueprints.support.events import quarantine_events, settle_next
 from tests.support.world import Caller, World
 
 

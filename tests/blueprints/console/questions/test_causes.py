@@ -12,6 +12,7 @@ from tests.blueprints.console.support.browser import Browser, make_member, signe
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support import asks
 from tests.blueprints.support.administration import administrator, change
+from tests.blueprints.support.events import try_settle
 from tests.support.world import Caller, World
 
 DRAFT = {"text": "Post?", "proposal": "A private draft"}
@@ -100,7 +101,7 @@ def test_question_says_if_its_answer_was_not_used(
     reply(person, question_id)
     assert "This answer" not in person.get(f"/questions/{question_id}").text
     if action:
-        asks.settle(bob, action, bob.claim()[0])
+        try_settle(bob, bob.claim()[0], action)
     alice.publish(bob, supersedes_key="pr-2")
     page = person.get(f"/questions/{question_id}").text
     assert f"This answer {warning}" in page if warning else "This answer" not in page

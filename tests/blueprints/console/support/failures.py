@@ -20,8 +20,7 @@ def release_all(agent: Caller, **fields: Any) -> list[str]:
     """Claim the available events, release them for an hour, and return their ids."""
     events = agent.claim()
     for event in events:
-        body = {"claim_generation": event["claim_generation"], "delay_seconds": 3600} | fields
-        assert agent.post(f"A/inbox/{event['event_id']}/release", body).status_code == 200
+        settle(agent, event, "release", **{"delay_seconds": 3600} | fields)
     return [event["event_id"] for event in events]
 
 

@@ -9,9 +9,10 @@ from urllib.parse import urlencode
 
 from werkzeug.test import TestResponse
 
-from restante.members.accounts import create_member
+from restante.audit.listing import list_entries
 from restante.members.oidc_settings import RETURN_PATH
 from restante.models.members import Member, Role
+from tests.blueprints.console.support.browser import make_member
 from tests.blueprints.console.support.rogue_provider import EMAIL, RogueProvider
 from tests.support.world import World
 
@@ -72,6 +73,8 @@ class Visitor:
 
 def invited(world: World, tenant: str = "acme", *, email: str = EMAIL) -> Member:
     """Invite a tenant admin who has not signed in yet."""
-    return world.state.database.run(
-        lambda s: create_member(s, world.tenants[tenant], email=email, role=Role.TENANT_ADMIN)
-    )
+    return make_member(world, tenant, Role.TENANT_ADMIN, email)
+
+
+def last_reason(world: World) -> str:
+    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0].reason)

@@ -35,3 +35,7 @@ def figures(browser: Browser) -> dict[str, str]:
 
 def list_alerts(world: World) -> list[str]:
     return alert_titles(visit(world, "/overview"))
+
+
+def row_headings(browser) -> list[str]:
+    return [item.text for item in browser.page.all("th", scope="row")]

@@ -8,9 +8,8 @@ from werkzeug.test import TestResponse
 
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.console.support.html import Element
+from tests.blueprints.support.events import EVERY_REPORT
 from tests.support.world import Caller
-
-EVERY_REPORT = ["completed", "cancelled", "expired", "quarantined"]
 
 
 def ask(asker: Caller, inbox: Caller, payload: Any = None, **fields: Any) -> str:

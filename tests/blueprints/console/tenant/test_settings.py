@@ -14,6 +14,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
+from tests.blueprints.console.support.pages import row_headings
 from tests.support.world import Caller, World, unknown_id, verbs
 
 
@@ -22,13 +23,9 @@ def admin(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN, email="boss@example.com")
 
 
-def rows(browser: Browser) -> list[str]:
-    return [item.text for item in browser.page.all("th", scope="row")]
-
-
 def test_project_is_created_and_configured(world: World, admin: Browser) -> None:
     admin.get("/projects")
-    assert rows(admin) == ["main", "other"]
+    assert row_headings(admin) == ["main", "other"]
     response = admin.send("/projects", slug="third")
     assert (response.status_code, response.headers["Location"]) == (303, "/projects/third")
     admin.get("/projects/main")
@@ -43,7 +40,7 @@ def test_project_is_created_and_configured(world: World, admin: Browser) -> None
     assert now["max_hops"] == "7"
     world.tenant("rival", "theirs")
     admin.get("/projects")
-    assert rows(admin) == ["main", "other", "third"]
+    assert row_headings(admin) == ["main", "other", "third"]
 
 
 def test_retry_defaults_apply_at_once_and_can_be_cleared(admin: Browser, alice: Caller) -> None:
@@ -101,7 +98,7 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     caller = Caller(world.client, service_id, admin.page.one("p", id="client-secret").text)
     caller = world.narrowed(caller, ["tenant:events:publish", "agent:main:read"])
     admin.get("/services")
-    assert rows(admin) == ["ci"]
+    assert row_headings(admin) == ["ci"]
     admin.get(f"/services/{service_id}")
     assert "Publish events to any agent" in admin.page.text
     assert caller.secret not in admin.answer.text
@@ -136,7 +133,7 @@ def test_a_service_is_disabled_enabled_and_removed(
         assert expected in admin.page.text, act
     assert "Enable" not in admin.page.buttons()
     assert admin.get("/services?state=removed").status_code == 200
-    assert rows(admin) == ["ci"]
+    assert row_headings(admin) == ["ci"]
 
 
 def test_invalid_service_input_returns_422(world: World, admin: Browser, ci: Caller) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support import asks
+from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.mcp_model import HOSTILE, Model
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
@@ -198,5 +199,5 @@ def test_claim_shows_an_answer_as_untrusted_content(
     model: Model, alice: Caller, bob: Caller
 ) -> None:
     asks.ask(alice, asks.start(bob, alice), bob)
-    asks.settle(bob, "ack", bob.claim()[0], result="Yes")
+    try_settle(bob, bob.claim()[0], "ack", result="Yes")
     assert model.content(model.claim())["answer"]["result"] == "Yes"

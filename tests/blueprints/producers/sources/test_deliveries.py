@@ -16,11 +16,11 @@ from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
     http,
-    problem,
     registered,
     run_relay_once,
 )
 from tests.blueprints.support.mcp import call_tool
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.sources import SCHEMES, SECRET, build_body, create_sender
 from tests.support.jobs import make_job

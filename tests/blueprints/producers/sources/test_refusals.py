@@ -10,7 +10,7 @@ import pytest
 from restante.errors import Overloaded
 from restante.sources import refusals
 from tests.blueprints.console.support.publishing import deliver, make_source
-from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
 from tests.blueprints.support.wsgi import send_over_wsgi
 from tests.support.jobs import make_job

@@ -7,7 +7,7 @@ from base64 import b64encode
 
 import pytest
 
-from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.problems import problem
 from tests.blueprints.support.sources import (
     OTHER_SECRET,
     SCHEMES,

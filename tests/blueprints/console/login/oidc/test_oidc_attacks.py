@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.audit.listing import list_entries
-from tests.blueprints.console.support.oidc_visitor import Visitor, invited
+from tests.blueprints.console.support.oidc_visitor import Visitor, invited, last_reason
 from tests.blueprints.console.support.rogue_provider import RogueProvider
 from tests.support.world import World
 
@@ -13,10 +12,6 @@ from tests.support.world import World
 @pytest.fixture(autouse=True)
 def operator(world: World) -> None:
     invited(world)
-
-
-def last_reason(world: World) -> str:
-    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0].reason)
 
 
 def test_state_must_be_known_and_is_single_use(visitor: Visitor) -> None:

@@ -10,10 +10,9 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 from werkzeug.test import TestResponse
 
-from restante.audit.listing import list_entries
 from restante.members import oidc_quirks
 from restante_server.cli.doctor import check_identity_provider
-from tests.blueprints.console.support.oidc_visitor import Visitor, invited
+from tests.blueprints.console.support.oidc_visitor import Visitor, invited, last_reason
 from tests.blueprints.console.support.rogue_provider import (
     CLIENT_ID,
     CLIENT_SECRET,
@@ -62,10 +61,6 @@ def settings(provider: RogueProvider, options: dict[str, Any]) -> dict[str, obje
 def _invite(world: World, options: dict[str, Any]) -> None:
     if "oidc_groups" not in options:
         invited(world)
-
-
-def last_reason(world: World) -> str:
-    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0].reason)
 
 
 def reauthenticate(visitor: Visitor, **claims: Any) -> tuple[dict[str, str], TestResponse]:

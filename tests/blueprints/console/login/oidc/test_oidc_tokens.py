@@ -14,8 +14,7 @@ from joserfc import jws
 from joserfc.errors import SecurityWarning
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
-from restante.audit.listing import list_entries
-from tests.blueprints.console.support.oidc_visitor import Visitor, invited
+from tests.blueprints.console.support.oidc_visitor import Visitor, invited, last_reason
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
 from tests.support.clock import FakeClock
 from tests.support.world import World
@@ -26,10 +25,6 @@ pytestmark = pytest.mark.quick
 @pytest.fixture(autouse=True)
 def operator(world: World) -> None:
     invited(world)
-
-
-def last_reason(world: World) -> str:
-    return str(world.state.database.run(lambda s: list_entries(s, None, limit=1)).items[0].reason)
 
 
 def encode_segment(content: Any) -> str:
