@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.blueprints.support.assignments import assign
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.quick, pytest.mark.all_databases, pytest.mark.usefixtures("database")]
@@ -278,7 +278,7 @@ def test_turn_writes_memory_that_appears_in_state(world: World, alice: Caller, b
 
 @pytest.mark.parametrize("name", ["event_id", "assignment_id"])
 def test_mcp_answer_arrives_once(alice: Caller, bob: Caller, name: str) -> None:
-    asker, worker = Model(alice), Model(bob)
+    asker, worker = ToolCaller(alice), ToolCaller(bob)
     if name == "event_id":
         request_id = asker.ok("ask", payload={}, to="bob", seconds=0)[name]
     else:

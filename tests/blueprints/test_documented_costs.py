@@ -48,7 +48,7 @@ CALLS: dict[str, Callable[[RequestBuilder], Request]] = {
 
 
 @dataclass
-class Cost:
+class RequestCost:
     """Database work done by one thread. A COMMIT is a round trip but not a statement."""
 
     statements: int = 0
@@ -59,10 +59,10 @@ class QueryCounter:
     """Counts the statements and round trips of each thread."""
 
     def __init__(self) -> None:
-        self._costs: dict[int, Cost] = {}
+        self._costs: dict[int, RequestCost] = {}
 
-    def start(self) -> Cost:
-        cost = self._costs[threading.get_ident()] = Cost()
+    def start(self) -> RequestCost:
+        cost = self._costs[threading.get_ident()] = RequestCost()
         return cost
 
     def stop(self) -> None:
@@ -170,7 +170,7 @@ def test_long_poll_cost_matches_the_documentation(
         waits.set()
         wait(bell, seconds)
 
-    def measure(path: str) -> Cost:
+    def measure(path: str) -> RequestCost:
         cost = counter.start()
         setup.done(setup.as_agent("GET", path))
         counter.stop()

@@ -71,7 +71,7 @@ BODIES: dict[str, Any] = {
 
 
 @dataclass
-class Case:
+class KillCase:
     """A request to test. `act` returns the status and response body."""
 
     name: str
@@ -90,7 +90,7 @@ class Home:
     work: dict[str, Any]
     inbox: list[dict[str, Any]]
 
-    def cases(self) -> Iterator[Case]:
+    def cases(self) -> Iterator[KillCase]:
         walked = [route for route in routes(self.world.app) if _is_covered(route)]
         for route in walked:
             yield self.of_route(route)
@@ -130,15 +130,17 @@ class Home:
         run = self.world.state.database.run
         (due,) = run(lambda s: due_assignments(s, limit=10))
         # The assignment is no longer due after it has been rerouted.
-        yield Case("route on", lambda: (200, run(lambda s: run_timer(s, due))), RetryResult(200))
+        yield KillCase(
+            "route on", lambda: (200, run(lambda s: run_timer(s, due))), RetryResult(200)
+        )
         job_id = run(lambda s: s.execute(select(BulkJob.job_id)).scalar_one())
-        yield Case(
+        yield KillCase(
             "redrive",
             lambda: (200, run(lambda s: run_batch(s, job_id))),
             RetryResult(200, changes=True),  # the job's end is a transaction of its own
         )
 
-    def of_route(self, route: Route) -> Case:
+    def of_route(self, route: Route) -> KillCase:
         view: Any = find_endpoint(self.world.app.view_functions[_endpoint(self.world, route)])
         given: dict[str, Any] = {"headers": KEYED} if view.idempotent else {}
         if route.rule in BODIES:
@@ -149,7 +151,9 @@ class Home:
             answer = route.call(who, self.resources.ids, **given)
             return answer.status_code, answer.json
 
-        return Case(str(route), act, RETRY_RESULTS.get((route.method, route.rule), RetryResult()))
+        return KillCase(
+            str(route), act, RETRY_RESULTS.get((route.method, route.rule), RetryResult())
+        )
 
     def of_call(
         self,
@@ -161,12 +165,12 @@ class Home:
         *,
         again: RetryResult | None = None,
         **given: Any,
-    ) -> Case:
+    ) -> KillCase:
         def act() -> tuple[int, Any]:
             answer = who.call(method, path, json=body, **given)
             return answer.status_code, answer.json
 
-        return Case(name, act, again or RetryResult())
+        return KillCase(name, act, again or RetryResult())
 
 
 @pytest.fixture

@@ -66,7 +66,7 @@ class Checks:
         return [text.encode()]
 
 
-class Program(BaseApplication):
+class SignatureServer(BaseApplication):
     """A gunicorn server with one worker, which holds the nonces."""
 
     def load_config(self) -> None:
@@ -82,4 +82,4 @@ class Program(BaseApplication):
 
 
 if __name__ == "__main__":
-    Program().run()
+    SignatureServer().run()

@@ -18,7 +18,7 @@ from tests.blueprints.support.a2a import (
     get_state,
     get_text,
 )
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.support.world import Caller
 
 NUMBERS = "[42,1.0,9007199254740993,123456789012345678901234567890,0.10000000000000000001,1E+2,-0]"
@@ -126,7 +126,7 @@ def test_every_form_of_ack_delivers_its_result(client: A2AClient, alice: Caller)
         ack = {"event_id": alice.claim()[0]["event_id"], "claim_generation": 1, "result": path}
         alice.post(f"A/inbox/{path}", {"ack": [ack]}, headers={"Idempotency-Key": path})
         assert get_text(client.get(task)["artifacts"][0]) == path
-    task, model = client.send(), Model(alice)
+    task, model = client.send(), ToolCaller(alice)
     model.ok("ack", lease=model.claim()["lease"], result={"by": "mcp"})
     assert client.get(task)["artifacts"][0]["parts"] == [{"data": {"by": "mcp"}}]
 

@@ -17,7 +17,7 @@ from tests.blueprints.support.sources import (
     ADMIN_SCOPES,
     OTHER_SECRET,
     SECRET,
-    Sender,
+    SourceSender,
     build_body,
     build_source,
     create_sender,
@@ -160,7 +160,7 @@ def test_secrets_survive_a_change_of_the_secret_key(world: World, database: Test
         assert (finding.subject, old.source_id in finding.message) == ("source_secrets", True)
         database.run(lambda s: reencrypt_batch(s, column, secret_keys=[NEW_KEY, SECRET_KEY]))
         assert list(doctor.check_source_secrets(restarted.state.settings, database)) == []
-        sender = Sender(restarted, old.admin, old.source_id, "github")
+        sender = SourceSender(restarted, old.admin, old.source_id, "github")
         assert sender.deliver(build_body()) == "accepted"
     # The first application has lost the key now. Setting the secret again repairs the source.
     assert old.send(build_body(2)).status_code == 500

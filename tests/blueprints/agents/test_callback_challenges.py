@@ -13,7 +13,7 @@ from restante.egress.errors import FailureCause
 from tests.blueprints.support.callbacks import (
     SECRET,
     FakeReceiver,
-    Receiver,
+    WebhookReceiver,
     call_out_to,
     http,
     register,
@@ -141,5 +141,5 @@ def test_changed_url_is_unverified(fake_receiver: FakeReceiver, callback_agent: 
 
 def test_invalid_certificate_is_unreachable(world: World, callback_agent: Caller) -> None:
     """The egress tests check which certificates are invalid."""
-    call_out_to(world, Receiver(failing=FailureCause.TLS))
+    call_out_to(world, WebhookReceiver(failing=FailureCause.TLS))
     assert register(callback_agent).json["reason"] == "unreachable"

@@ -12,13 +12,13 @@ from sqlalchemy import delete
 from restante.egress.errors import FailureCause
 from restante.egress.policy import OwnHosts, Policy
 from restante.models.callbacks import CallbackChallenge
-from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
+from tests.blueprints.support.callbacks import SECRET, WebhookReceiver, call_out_to
 from tests.restante.egress.canned import answer_of
 from tests.support.vectors.ssrf import CASES, LITERALS, OTHERS, verdicts
 from tests.support.world import Caller, World
 
 
-class FirstAddressRefuses(Receiver):
+class FirstAddressRefuses(WebhookReceiver):
     """A receiver that refuses the connection to its first address."""
 
     def __call__(self, *given: Any) -> Any:
@@ -32,7 +32,7 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
     if "dns_error" not in case and "resolves_to" not in case:
         answers = [[]]
     refusing = op == "fetch-once-first-address-refuses"
-    receiver = (FirstAddressRefuses if refusing else Receiver)()
+    receiver = (FirstAddressRefuses if refusing else WebhookReceiver)()
     if any(response.get("status", 200) != 200 for response in case.get("responses", ())):
         receiver.answering = lambda _: answer_of(case)
     own = OwnHosts(networks=tuple(map(ip_network, case.get("own_addresses", ()))))

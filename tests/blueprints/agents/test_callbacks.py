@@ -16,7 +16,7 @@ from tests.blueprints.support.callbacks import (
     SECRET,
     URL,
     FakeReceiver,
-    Receiver,
+    WebhookReceiver,
     call_out_to,
     http,
     register,
@@ -79,13 +79,13 @@ def test_failed_challenge_returns_422_and_keeps_the_callback(
 @pytest.mark.parametrize(
     "outside",
     [
-        *({"receiver": Receiver(failing=cause)} for cause in FailureCause),
+        *({"receiver": WebhookReceiver(failing=cause)} for cause in FailureCause),
         {"answers": [["10.0.0.1"]]},
         {"answers": [["169.254.169.254"]]},
         {"answers": [["93.184.215.14", "127.0.0.1"]]},
         {"answers": [[]]},
         {"error": "no such name"},
-        {"receiver": Receiver(dialled=partial(int, "nobody foresaw this"))},
+        {"receiver": WebhookReceiver(dialled=partial(int, "nobody foresaw this"))},
     ],
     ids=lambda given: str(next(iter(given.values())))[-40:],
 )

@@ -29,7 +29,13 @@ from restante_agent.resources import Calls
 from restante_agent.resources.base import Call
 from restante_agent.types import MemoryEntry, MemoryWrite
 from restante_agent.worker.journal import Position
-from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play
+from tests.blueprints.support.sdk_transport import (
+    SimulatedProcess,
+    SteppingClient,
+    carry,
+    copy,
+    play,
+)
 from tests.support.databases.per_worker import empty_tables
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, open_world, verbs
@@ -63,7 +69,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         # The session only builds calls. The `Caller` supplies the token.
         session = Client("http://127.0.0.1:1", self.agent.id, self.agent.secret).session
         self.calls, self.client = Calls(session), SteppingClient(session)
-        self.processes = [Process() for _ in range(3)]
+        self.processes = [SimulatedProcess() for _ in range(3)]
         self.retention = make_job("retention", self.world.state.database)
         self.versions: set[int] = set()
         self.backup: Path | None = None
@@ -171,7 +177,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
 
     @rule(process_index=PROCESS_INDEX)
     def restart(self, process_index: int) -> None:
-        self.processes[process_index] = Process()
+        self.processes[process_index] = SimulatedProcess()
 
     # Server events
 

@@ -14,7 +14,7 @@ from restante.coordination.memory import check_key
 from restante.errors import ValidationFailed
 
 
-class Sample(RequestModel):
+class SampleBody(RequestModel):
     limit: Limit = 1
     seconds: Seconds = 0.0
     at: Timestamp | None = None
@@ -33,7 +33,7 @@ class Sample(RequestModel):
     ],
 )
 def test_rfc_3339_timestamps_are_parsed(text: str, meant: datetime) -> None:
-    assert Sample(at=text).at == meant  # type: ignore[arg-type]  # as it comes in
+    assert SampleBody(at=text).at == meant  # type: ignore[arg-type]  # as it comes in
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_rfc_3339_timestamps_are_parsed(text: str, meant: datetime) -> None:
 )
 def test_invalid_timestamp_is_rejected(text: object) -> None:
     with pytest.raises(ValidationError):
-        Sample(at=text)  # type: ignore[arg-type]  # as it comes in
+        SampleBody(at=text)  # type: ignore[arg-type]  # as it comes in
 
 
 def test_names_and_keys_have_no_control_characters() -> None:
@@ -62,18 +62,18 @@ def test_names_and_keys_have_no_control_characters() -> None:
         if unicodedata.category(chr(number)) == "Cc":
             assert not has_no_controls(text)
             with pytest.raises(ValidationError, match="pattern"):
-                Sample(key=text)
+                SampleBody(key=text)
             with pytest.raises(ValidationFailed):
                 check_key(text, "/key")
         else:
             assert has_no_controls(text)
-            assert Sample(key=text).key == text
+            assert SampleBody(key=text).key == text
             check_key(text, "/key")
 
 
 @pytest.mark.parametrize(("given", "meant"), [(7, 7), (7.0, 7), (1, 1), (1000, 1000)])
 def test_whole_float_is_accepted_as_integer(given: float, meant: int) -> None:
-    read = Sample(limit=given)  # type: ignore[arg-type]  # as it comes in
+    read = SampleBody(limit=given)  # type: ignore[arg-type]  # as it comes in
     assert read.limit == meant
     assert type(read.limit) is int
 
@@ -81,10 +81,10 @@ def test_whole_float_is_accepted_as_integer(given: float, meant: int) -> None:
 @pytest.mark.parametrize("given", [0, 1001, 7.5, "7", True, None, [7], 1e300, -1])
 def test_invalid_integer_is_rejected_not_coerced(given: object) -> None:
     with pytest.raises(ValidationError):
-        Sample(limit=given)  # type: ignore[arg-type]  # as it comes in
+        SampleBody(limit=given)  # type: ignore[arg-type]  # as it comes in
 
 
 @pytest.mark.parametrize("given", [-0.001, float("inf"), float("nan"), "1", True, 1e12])
 def test_invalid_duration_is_rejected(given: object) -> None:
     with pytest.raises(ValidationError):
-        Sample(seconds=given)  # type: ignore[arg-type]  # as it comes in
+        SampleBody(seconds=given)  # type: ignore[arg-type]  # as it comes in

@@ -22,7 +22,7 @@ from blueprints.api_common.responses import (
 from restante.storage.pagination import Page
 
 
-class Note(ResponseModel):
+class NoteResponse(ResponseModel):
     note_id: PublicId
     author: AgentId
     status: Literal["draft", "sent"]
@@ -33,7 +33,7 @@ class Note(ResponseModel):
 
 
 class NoteList(ResponseModel):
-    notes: PageItems[Note]
+    notes: PageItems[NoteResponse]
     next_page_token: NextPageToken
 
 
@@ -60,7 +60,7 @@ def test_only_declared_fields_are_sent_in_order(stored: SimpleNamespace) -> None
 
 def test_keyword_arguments_add_and_replace_attributes(stored: SimpleNamespace) -> None:
     del stored.remark
-    fields = Note.of(stored, status="sent", remark="Late").to_dict()
+    fields = NoteResponse.of(stored, status="sent", remark="Late").to_dict()
     assert (fields["note_id"], fields["status"], fields["remark"]) == ("note_1", "sent", "Late")
 
 
@@ -71,7 +71,7 @@ def test_keyword_arguments_add_and_replace_attributes(stored: SimpleNamespace) -
 def test_stored_value_outside_the_schema_is_sent_unchanged(
     stored: SimpleNamespace, name: str, value: object
 ) -> None:
-    expected = Note.of(stored).to_dict() | {name: value}
+    expected = NoteResponse.of(stored).to_dict() | {name: value}
     setattr(stored, name, value)
     assert NoteList.of(Page([stored])).to_dict()["notes"] == [expected]
 

@@ -37,7 +37,7 @@ LABELS = [
 ]
 
 
-class LiveServer(NamedTuple):
+class SeededWorld(NamedTuple):
     """The application, callers and events under test."""
 
     world: World
@@ -49,7 +49,7 @@ class LiveServer(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeededWorld]:
     """Create an agent with events in several states. Admin routes use a separate tenant."""
     url, engine = create_with_tables(
         "sqlite", "schemathesis", tmp_path_factory.mktemp("schemathesis")
@@ -66,12 +66,12 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
         admin = world.service("staff", "admin", list(TenantScope))
         spare = world.service("staff", "spare", [TenantScope.AUDIT_READ])
         administered = world.agent("staff", "administered", verbs("main"))
-        yield LiveServer(world, alice, admin, spare, administered, events)
+        yield SeededWorld(world, alice, admin, spare, administered, events)
     engine.dispose()
 
 
 @pytest.fixture(scope="module")
-def schema(served: LiveServer) -> Any:
+def schema(served: SeededWorld) -> Any:
     return schemathesis.openapi.from_wsgi("/api/v1/openapi.json", served.world.app)
 
 
@@ -91,7 +91,7 @@ def choose_modes(label: str) -> list[GenerationMode]:
     ("label", "mode"), [(label, mode) for label in LABELS for mode in choose_modes(label)]
 )
 def test_every_response_is_documented(
-    served: LiveServer, schema: Any, label: str, mode: GenerationMode
+    served: SeededWorld, schema: Any, label: str, mode: GenerationMode
 ) -> None:
     method, _, path = label.partition(" ")
     operation = schema[path][method]
@@ -140,7 +140,7 @@ def test_is_another_path_matches_only_other_operations() -> None:
     assert not is_another_path(f"{path}/ack", {"agent_id": "a", "event_id": "turn"})
 
 
-def steer(case: Any, served: LiveServer, chance: random.Random) -> None:
+def steer(case: Any, served: SeededWorld, chance: random.Random) -> None:
     """Use existing ids most of the time, to get past 404, and disable long polling."""
     if "agent_id" in case.path_parameters and chance.random() < 0.9:
         administered = case.path.startswith("/api/v1/admin/")
@@ -161,7 +161,7 @@ def steer(case: Any, served: LiveServer, chance: random.Random) -> None:
             overrides["wait_seconds"] = 0
 
 
-def test_every_stream_error_is_documented(served: LiveServer) -> None:
+def test_every_stream_error_is_documented(served: SeededWorld) -> None:
     """A stream that opens has no end, so requests are made by hand here."""
     world, alice = served.world, served.alice
     claimer = world.agent("acme", "claimer", verbs("main", "claim"))

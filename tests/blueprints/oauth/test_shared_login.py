@@ -29,7 +29,7 @@ HOUR_SECONDS, STEP_SECONDS = 3600, 60
 
 
 @dataclass
-class SharedLogin:
+class LoginProcesses:
     """A stored login and the processes that use it."""
 
     login: Login
@@ -101,10 +101,10 @@ def served(login: Login) -> Iterator[str]:
 
 
 @pytest.fixture
-def shared(login: Login, tmp_path: Path) -> Iterator[SharedLogin]:
+def shared(login: Login, tmp_path: Path) -> Iterator[LoginProcesses]:
     with ExitStack() as stack:
         url = stack.enter_context(served(login))
-        one = SharedLogin(login, url, tmp_path)
+        one = LoginProcesses(login, url, tmp_path)
         kept = one.kept
         assert kept.try_lock()
         kept.begin(StoredTokens(login.log_in().refresh_token, public_id(login.bob)))
@@ -116,7 +116,9 @@ def shared(login: Login, tmp_path: Path) -> Iterator[SharedLogin]:
 
 
 @pytest.mark.parametrize("how", ["share", "fresh"])
-def test_simultaneous_refreshes_keep_the_login_for_an_hour(shared: SharedLogin, how: str) -> None:
+def test_simultaneous_refreshes_keep_the_login_for_an_hour(
+    shared: LoginProcesses, how: str
+) -> None:
     first = shared.tokens()
     both = shared.start(how), shared.start(how)
     for _ in range(HOUR_SECONDS // STEP_SECONDS + 1):
@@ -131,7 +133,7 @@ def test_simultaneous_refreshes_keep_the_login_for_an_hour(shared: SharedLogin, 
         assert shared.spent() == 2 * (HOUR_SECONDS // STEP_SECONDS + 1)
 
 
-def test_login_survives_89_days_of_sleep(shared: SharedLogin) -> None:
+def test_login_survives_89_days_of_sleep(shared: LoginProcesses) -> None:
     process = shared.start("share")
     assert shared.ask(process) == ["200"]
     shared.pass_time(89 * 24 * HOUR_SECONDS)
@@ -139,7 +141,7 @@ def test_login_survives_89_days_of_sleep(shared: SharedLogin) -> None:
     assert shared.spent() == 2
 
 
-def test_token_reuse_ends_the_login(shared: SharedLogin) -> None:
+def test_token_reuse_ends_the_login(shared: LoginProcesses) -> None:
     process = shared.start("share")
     stolen = shared.tokens().refresh_token
     assert shared.ask(process) == ["200"]
@@ -151,7 +153,7 @@ def test_token_reuse_ends_the_login(shared: SharedLogin) -> None:
     assert shared.kept.read() is None
 
 
-def test_login_survives_a_crash_before_the_new_token_is_stored(shared: SharedLogin) -> None:
+def test_login_survives_a_crash_before_the_new_token_is_stored(shared: LoginProcesses) -> None:
     killed, *both = (shared.start(how) for how in ("killed", "share", "share"))
     assert shared.ask(killed) == [""]
     assert killed.wait(30) == -9
@@ -162,7 +164,7 @@ def test_login_survives_a_crash_before_the_new_token_is_stored(shared: SharedLog
     assert shared.ask(*both) == ["200", "200"]
 
 
-def test_login_works_again_after_the_agent_is_enabled(shared: SharedLogin) -> None:
+def test_login_works_again_after_the_agent_is_enabled(shared: LoginProcesses) -> None:
     process = shared.start("fresh")
     shared.login.run(lambda s: s.execute(update(Client).values(status="disabled")))
     assert shared.ask(process)[0].startswith("OAuthError: The agent is disabled.")
@@ -171,7 +173,7 @@ def test_login_works_again_after_the_agent_is_enabled(shared: SharedLogin) -> No
     assert shared.ask(process) == ["200"]
 
 
-def test_running_process_picks_up_a_new_login(shared: SharedLogin) -> None:
+def test_running_process_picks_up_a_new_login(shared: LoginProcesses) -> None:
     process = shared.start("share")
     assert shared.ask(process) == ["200"]
     shared.login.refresh(shared.tokens().refresh_token, client="restante-agent")

@@ -11,7 +11,7 @@ import pytest
 
 from tests.blueprints.support.asks import ask, run_timers
 from tests.blueprints.support.events import try_settle
-from tests.blueprints.support.sources import SECRET, Sender, create_sender
+from tests.blueprints.support.sources import SECRET, SourceSender, create_sender
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 
@@ -21,7 +21,7 @@ INTERVAL = 600
 DISK = {"status": "firing", "labels": {"host": "a"}, "annotations": {"summary": "Disk is full"}}
 
 
-def notify(sender: Sender, **fields: Any) -> None:
+def notify(sender: SourceSender, **fields: Any) -> None:
     body = json.dumps({"status": "firing", "groupKey": "disks", **fields}).encode()
     assert sender.post(body, {"Authorization": SECRET}).json["outcome"] == "accepted"
 

@@ -11,7 +11,7 @@ from werkzeug.test import TestResponse
 from restante_agent.types import Event, ScheduleOccurrence
 from restante_agent.types.decoding import decode
 from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.restante.schedules.helpers import HOURLY, run_job
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -237,7 +237,7 @@ def test_sdk_and_mcp_show_the_schedule_of_an_event(
     )
     bob.post(f"A/inbox/{event['event_id']}/release", {"claim_generation": 1})
     assert event["title"] == alice.get("schedules").json["schedules"][0]["name"]
-    assert Model(bob).claim()["schedule"] == event["schedule"]
+    assert ToolCaller(bob).claim()["schedule"] == event["schedule"]
 
 
 def test_disabling_or_removing_the_creator_pauses_its_schedules(

@@ -45,7 +45,7 @@ def right(secret: str = SECRET) -> Answering:
 
 
 @dataclass
-class Receiver:
+class WebhookReceiver:
     """A fake receiver that records the addresses and requests it gets."""
 
     answering: Answering = field(default_factory=right)
@@ -70,7 +70,7 @@ class Receiver:
 class _FakeConnection:
     certificate = Certificate(("hooks.example.com", "alt.example.com"), datetime(2031, 5, 1))
 
-    def __init__(self, receiver: Receiver) -> None:
+    def __init__(self, receiver: WebhookReceiver) -> None:
         self._receiver = receiver
         self._sent = b""
         self._answer: bytes | None = None
@@ -95,7 +95,7 @@ class FakeReceiver:
     """The fake network: DNS, a receiver, a frozen clock and the recorded sleeps."""
 
     world: World
-    receiver: Receiver
+    receiver: WebhookReceiver
     names: FakeResolver
     clock: FakeClock
     waited: list[float]
@@ -103,7 +103,7 @@ class FakeReceiver:
 
 def call_out_to(
     world: World,
-    receiver: Receiver | None = None,
+    receiver: WebhookReceiver | None = None,
     *,
     answers: Sequence[Sequence[str]] = ((PUBLIC,),),
     error: str | None = None,
@@ -111,7 +111,7 @@ def call_out_to(
 ) -> FakeReceiver:
     """Route the application's outgoing requests to a fake receiver."""
     outside = FakeReceiver(
-        world, receiver or Receiver(), FakeResolver(answers, error=error), FakeClock(), []
+        world, receiver or WebhookReceiver(), FakeResolver(answers, error=error), FakeClock(), []
     )
     state = world.state
     egress = Egress(

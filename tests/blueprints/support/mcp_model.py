@@ -21,7 +21,7 @@ BLOCK = re.compile(
 
 
 @dataclass
-class Model:
+class ToolCaller:
     """An MCP client. `text` and `leases` hold the text and the lease changes of the last result."""
 
     caller: Caller

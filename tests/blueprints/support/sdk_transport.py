@@ -20,7 +20,7 @@ from tests.support.world import Caller
 
 
 @dataclass
-class Process:
+class SimulatedProcess:
     """The state of one simulated agent process."""
 
     view: MemoryView = field(default_factory=MemoryView)

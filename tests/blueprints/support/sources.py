@@ -57,7 +57,7 @@ def sign(scheme: str, body: bytes, secret: str, at: int, message_id: str) -> dic
 
 
 @dataclass
-class Sender:
+class SourceSender:
     """A provider that delivers to one source, and the service that manages the source."""
 
     world: World
@@ -112,16 +112,16 @@ def build_source(**fields: Any) -> dict[str, Any]:
     return {"name": "hooks", **defaults, **fields}
 
 
-def create_sender(world: World, scheme: str = "github", **fields: Any) -> Sender:
+def create_sender(world: World, scheme: str = "github", **fields: Any) -> SourceSender:
     """Create a source in the tenant acme."""
     admin = world.service("acme", f"admin-{uuid.uuid4().hex}", ADMIN_SCOPES)
     created = admin.post("admin/sources", build_source(scheme=scheme, **fields))
     assert created.status_code == 201, created.text
-    return Sender(world, admin, created.json["source_id"], scheme)
+    return SourceSender(world, admin, created.json["source_id"], scheme)
 
 
 def post_delivery(
-    sender: Sender, content: object, headers: dict[str, str], secret: str = SECRET
+    sender: SourceSender, content: object, headers: dict[str, str], secret: str = SECRET
 ) -> object:
     """Fill in the headers' placeholders, and return the outcome or the error's status."""
     body = json.dumps(content).encode()

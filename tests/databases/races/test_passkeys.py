@@ -25,7 +25,7 @@ PARTY = RelyingParty(ORIGIN, ["a-secret-key"])
 
 
 @dataclass
-class Account:
+class PasskeyOwner:
     """A signed-in member with one authenticator."""
 
     database: TestDatabase
@@ -50,7 +50,7 @@ def use_link(session: Session, member: Member, purpose: LinkPurpose) -> str:
 
 
 @pytest.fixture
-def account(database: TestDatabase) -> Account:
+def account(database: TestDatabase) -> PasskeyOwner:
     tenant = make_tenant(database)
     member = database.run(
         lambda s: create_member(s, tenant.id, email="ops@example.com", role=Role.OPERATOR)
@@ -58,17 +58,17 @@ def account(database: TestDatabase) -> Account:
     cookie = database.run(lambda s: use_link(s, member, LinkPurpose.SIGN_IN))
     login = database.run(lambda s: resume_session(s, cookie))
     assert login is not None
-    account = Account(database, login, cookie, Authenticator())
+    account = PasskeyOwner(database, login, cookie, Authenticator())
     assert database.run(lambda s: account.register(s, account.key)) is None
     return account
 
 
-def start_recovery(database: TestDatabase, account: Account) -> Player:
+def start_recovery(database: TestDatabase, account: PasskeyOwner) -> Player:
     member = account.login.member
     return Player(database, lambda s: use_link(s, member, LinkPurpose.RECOVERY), holding=True)
 
 
-def test_concurrent_replay_signs_in_once(database: TestDatabase, account: Account) -> None:
+def test_concurrent_replay_signs_in_once(database: TestDatabase, account: PasskeyOwner) -> None:
     response = account.answer_sign_in()
     first = Player(database, lambda s: PARTY.sign_in(s, response, audit=IN_PROCESS), holding=True)
     second = Player(database, lambda s: PARTY.sign_in(s, response, audit=IN_PROCESS))
@@ -77,7 +77,9 @@ def test_concurrent_replay_signs_in_once(database: TestDatabase, account: Accoun
     assert second.answer() is PasskeyFailure.CHALLENGE
 
 
-def test_sign_in_during_a_recovery_is_refused(database: TestDatabase, account: Account) -> None:
+def test_sign_in_during_a_recovery_is_refused(
+    database: TestDatabase, account: PasskeyOwner
+) -> None:
     response = account.answer_sign_in()
     recovery = start_recovery(database, account)
     sign_in = Player(database, lambda s: PARTY.sign_in(s, response, audit=IN_PROCESS))
@@ -87,7 +89,7 @@ def test_sign_in_during_a_recovery_is_refused(database: TestDatabase, account: A
 
 
 def test_registration_during_a_recovery_leaves_no_passkey(
-    database: TestDatabase, account: Account
+    database: TestDatabase, account: PasskeyOwner
 ) -> None:
     recovery = start_recovery(database, account)
     registration = Player(database, lambda s: account.register(s, Authenticator()))

@@ -24,7 +24,7 @@ from tests.end_to_end.acceptance.verifiers import (
     run_javascript_snippets,
     tamper_with,
 )
-from tests.restante.egress.servers import Server, serving
+from tests.restante.egress.servers import TlsServer, serving
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
@@ -76,7 +76,7 @@ def test_deliveries_verify_with_third_party_libraries(
 ) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
-    there: list[Server] = []
+    there: list[TlsServer] = []
 
     def answering(line: ssl.SSLSocket) -> None:
         _, _, parsed = parse_request(there[0].requests[-1])

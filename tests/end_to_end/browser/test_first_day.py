@@ -28,7 +28,7 @@ from restante_agent.resources.base import Call
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.test_webhooks import parse_request
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
-from tests.restante.egress.servers import Server, serving
+from tests.restante.egress.servers import TlsServer, serving
 from tests.support.databases.per_worker import create_empty
 from tests.support.ports import free_port
 from tests.support.processes import Process
@@ -54,7 +54,7 @@ Agent(Client(), handle).run()
 
 
 @pytest.fixture
-def endpoint(tmp_path: Path) -> Iterator[Server]:
+def endpoint(tmp_path: Path) -> Iterator[TlsServer]:
     """Serve a webhook endpoint that passes challenges. Its CA certificate is in `ca.pem`."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
@@ -69,7 +69,7 @@ def endpoint(tmp_path: Path) -> Iterator[Server]:
 
 
 @pytest.fixture
-def server(endpoint: Server, tmp_path: Path, worker_name: str) -> Iterator[LiveServer]:
+def server(endpoint: TlsServer, tmp_path: Path, worker_name: str) -> Iterator[LiveServer]:
     """Serve one empty tenant at a URL with a host name, which passkeys need."""
     url, port = create_empty("sqlite", f"restante_{worker_name}_first_day", tmp_path), free_port()
     settings = {
@@ -169,7 +169,7 @@ def send_event(page: Page, event_type: str) -> None:
     press(page, "Send event")
 
 
-def register_callback(variables: dict[str, str], endpoint: Server, folder: Path) -> None:
+def register_callback(variables: dict[str, str], endpoint: TlsServer, folder: Path) -> None:
     """Register the endpoint as the agent, with a signed request."""
     body = {"url": f"https://localhost:{endpoint.port}/hook", "mode": "deliver", "secret": SECRET}
     request = Request(
@@ -182,7 +182,7 @@ def register_callback(variables: dict[str, str], endpoint: Server, folder: Path)
 
 
 def test_admin_needs_no_server_command_after_the_first_link(
-    page: Page, server: LiveServer, database: Database, endpoint: Server, tmp_path: Path
+    page: Page, server: LiveServer, database: Database, endpoint: TlsServer, tmp_path: Path
 ) -> None:
     invite = "member invite --tenant acme --role tenant_admin --email admin@example.com"
     page.goto(server.command.json(*invite.split())["url"])

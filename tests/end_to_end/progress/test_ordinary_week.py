@@ -27,7 +27,7 @@ from tests.blueprints.console.support.browser import make_member
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.asks import QUESTION, ask
 from tests.blueprints.support.events import try_settle
-from tests.blueprints.support.sources import SECRET, Sender, build_body, create_sender
+from tests.blueprints.support.sources import SECRET, SourceSender, build_body, create_sender
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, open_world, verbs
@@ -94,7 +94,7 @@ class Company:
         event_id = parse_id(Prefix.EVENT, question_id)
         self.database.run(lambda s: answer_question(s, self.person, IN_PROCESS, event_id, reply))
 
-    def receive(self, sender: Sender, body: bytes) -> None:
+    def receive(self, sender: SourceSender, body: bytes) -> None:
         assert sender.deliver(body, {"Authorization": SECRET}) == "accepted"
         self.complete(self.clerk, self.take(self.clerk))
 

@@ -27,7 +27,7 @@ from restante.models.members import Role
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
-from tests.blueprints.support.callbacks import SECRET, URL, Receiver, http, right
+from tests.blueprints.support.callbacks import SECRET, URL, WebhookReceiver, http, right
 from tests.restante.egress.canned import PUBLIC, FakeResolver
 from tests.support.clock import FakeClock
 from tests.support.factories import AgentInbox
@@ -41,7 +41,7 @@ class Hooks:
     """Test callbacks on one database. One fake receiver serves all hosts."""
 
     database: Database
-    receiver: Receiver = field(default_factory=Receiver)
+    receiver: WebhookReceiver = field(default_factory=WebhookReceiver)
     names: FakeResolver = field(default_factory=lambda: FakeResolver([[PUBLIC]]))
     clock: FakeClock = field(default_factory=FakeClock)
     policy: Policy = field(default_factory=Policy)

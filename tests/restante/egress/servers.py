@@ -22,7 +22,7 @@ Answering = Callable[[ssl.SSLSocket], None]
 
 
 @dataclass
-class Server:
+class TlsServer:
     """A running server, with its port and the requests and SNI names it received."""
 
     port: int
@@ -62,12 +62,12 @@ def saying(answer: bytes) -> Answering:
 @contextmanager
 def serving(
     authority: trustme.CA, answering: Answering, *, name: str = NAME, **certificate: object
-) -> Iterator[Server]:
+) -> Iterator[TlsServer]:
     """Serve until the end of the block, one connection at a time."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(name, **certificate).configure_cert(context)  # type: ignore[arg-type]  # dates
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        server = Server(listener.getsockname()[1])
+        server = TlsServer(listener.getsockname()[1])
 
         def note(connection: ssl.SSLObject, asked: str | None, _: ssl.SSLContext) -> None:
             server.names.append(asked)
@@ -86,7 +86,7 @@ def serving(
 
 
 def _serve(
-    listener: socket.socket, context: ssl.SSLContext, server: Server, answering: Answering
+    listener: socket.socket, context: ssl.SSLContext, server: TlsServer, answering: Answering
 ) -> None:
     while True:
         try:
@@ -101,7 +101,7 @@ def _serve(
 
 
 def egress_to(
-    server: Server,
+    server: TlsServer,
     *,
     ca_file: Path | None,
     names: FakeResolver | None = None,

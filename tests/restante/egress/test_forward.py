@@ -32,7 +32,7 @@ from tests.restante.egress.servers import NAME, Server, saying, serving
 
 
 @dataclass
-class Proxy:
+class RecordingProxy:
     """A fake proxy that records requests and sends a fixed response."""
 
     port: int
@@ -40,7 +40,7 @@ class Proxy:
     heads: list[bytes] = field(default_factory=list)
 
 
-def _serve(listener: socket.socket, proxy: Proxy) -> None:
+def _serve(listener: socket.socket, proxy: RecordingProxy) -> None:
     with listener.accept()[0] as client:
         head = b""
         while b"\r\n\r\n" not in head:
@@ -67,16 +67,16 @@ def _pass_on(source: socket.socket, sink: socket.socket) -> None:
 
 
 @contextmanager
-def proxied(said: bytes | None = None) -> Iterator[Proxy]:
+def proxied(said: bytes | None = None) -> Iterator[RecordingProxy]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        proxy = Proxy(listener.getsockname()[1])
+        proxy = RecordingProxy(listener.getsockname()[1])
         if said is not None:
             proxy.said = said
         threading.Thread(target=_serve, args=(listener, proxy), daemon=True).start()
         yield proxy
 
 
-def egress(server: Server, ca_file: Path, proxy: Proxy, names: FakeResolver) -> Egress:
+def egress(server: Server, ca_file: Path, proxy: RecordingProxy, names: FakeResolver) -> Egress:
     """Return a client that uses the proxy. The proxy's name is resolved separately."""
     allowed = Allowlist(hosts=frozenset({(NAME, server.port)}))
     forward = ForwardProxy("squid", proxy.port, FakeResolver([["127.0.0.1"]]))
@@ -162,7 +162,7 @@ def test_ipv6_address_is_bracketed_in_connect() -> None:
 def test_unreachable_proxy_is_a_connect_failure(ca_file: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         gone = listener.getsockname()[1]
-    client = egress(Server(443), ca_file, Proxy(gone), FakeResolver([["127.0.0.1"]]))
+    client = egress(Server(443), ca_file, RecordingProxy(gone), FakeResolver([["127.0.0.1"]]))
     with pytest.raises(CallFailed) as failed:
         client.send("GET", f"https://{NAME}:443/", headers={})
     assert failed.value.cause is FailureCause.CONNECT

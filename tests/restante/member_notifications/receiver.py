@@ -15,7 +15,7 @@ URL = "https://ntfy.example.com/secret-topic"
 
 
 @dataclass
-class Receiver:
+class NotificationReceiver:
     """Records requests and responds with `status`. `on_request` runs before a request is recorded."""
 
     status: int = 200

@@ -12,7 +12,7 @@ from restante.models.members import Member, MemberChannel, Role
 from restante.models.types import not_null
 from restante.questions.answerers import set_answerers
 from restante_server.jobs.member_notifications import MemberNotificationJob
-from tests.restante.member_notifications.receiver import URL, Receiver
+from tests.restante.member_notifications.receiver import URL, NotificationReceiver
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import make_tenant, pass_time
 from tests.support.serving import SECRET_KEY
@@ -25,7 +25,7 @@ class Team:
     """A tenant with a worker, a question inbox, and a member who answers it and is notified."""
 
     def __init__(self, database: TestDatabase) -> None:
-        self.database, self.receiver = database, Receiver()
+        self.database, self.receiver = database, NotificationReceiver()
         self.tenant = tenant = make_tenant(database)
         self.questions, self.worker = tenant.agent(), tenant.agent()
         self.questions.set_limits(name="approvals")

@@ -41,7 +41,7 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
-class Shop:
+class ShopApplication:
     """An application with an ordinary engine of its own on Restante's database."""
 
     def __init__(self, inbox: AgentInbox) -> None:
@@ -64,8 +64,8 @@ class Shop:
 
 
 @pytest.fixture
-def shop(inbox: AgentInbox) -> Iterator[Shop]:
-    shop = Shop(inbox)
+def shop(inbox: AgentInbox) -> Iterator[ShopApplication]:
+    shop = ShopApplication(inbox)
     Base.metadata.create_all(shop.engine)
     yield shop
     Base.metadata.drop_all(shop.engine)
@@ -80,7 +80,9 @@ def begin_for_real(connection: Any) -> None:
 
 @pytest.mark.parametrize("mode", JOIN_MODES)
 @pytest.mark.parametrize("ending", ["nothing", "commit", "close", "rollback"])
-def test_session_joined_to_an_outer_transaction(shop: Shop, mode: Any, ending: str) -> None:
+def test_session_joined_to_an_outer_transaction(
+    shop: ShopApplication, mode: Any, ending: str
+) -> None:
     with shop.engine.connect() as connection:
         connection.begin()
         begin_for_real(connection)
@@ -94,7 +96,7 @@ def test_session_joined_to_an_outer_transaction(shop: Shop, mode: Any, ending: s
 
 
 @pytest.mark.parametrize("mode", ["rollback_only", "create_savepoint"])
-def test_outer_rollback_discards_the_event(shop: Shop, mode: Any) -> None:
+def test_outer_rollback_discards_the_event(shop: ShopApplication, mode: Any) -> None:
     with shop.engine.connect() as connection:
         connection.begin()
         begin_for_real(connection)
@@ -108,7 +110,7 @@ def test_outer_rollback_discards_the_event(shop: Shop, mode: Any) -> None:
     assert shop.stored() == (0, 0)
 
 
-def test_sessions_that_share_a_connection_commit_together(shop: Shop) -> None:
+def test_sessions_that_share_a_connection_commit_together(shop: ShopApplication) -> None:
     with shop.engine.connect() as connection:
         for _ in range(2):
             with connection.begin():
@@ -127,7 +129,7 @@ COMMITS: dict[str, Callable[[Session], object]] = {
 
 
 @pytest.mark.parametrize("way", COMMITS)
-def test_commit_that_bypasses_the_session_writes_the_event(shop: Shop, way: str) -> None:
+def test_commit_that_bypasses_the_session_writes_the_event(shop: ShopApplication, way: str) -> None:
     with Session(shop.engine) as session:
         shop.order(session)
         COMMITS[way](session)
@@ -135,7 +137,7 @@ def test_commit_that_bypasses_the_session_writes_the_event(shop: Shop, way: str)
 
 
 @pytest.mark.servers_only
-def test_implicit_commit_writes_the_event(shop: Shop) -> None:
+def test_implicit_commit_writes_the_event(shop: ShopApplication) -> None:
     with Session(shop.engine) as session:
         shop.order(session)
         session.execute(text("DROP TABLE IF EXISTS no_such_table"))
@@ -147,7 +149,7 @@ def test_implicit_commit_writes_the_event(shop: Shop) -> None:
     [lambda s: s.connection().connection.rollback(), lambda s: s.execute(text("ROLLBACK"))],
 )
 def test_rollback_that_bypasses_the_session_discards_the_event(
-    shop: Shop, rollback: Callable[[Session], object]
+    shop: ShopApplication, rollback: Callable[[Session], object]
 ) -> None:
     with Session(shop.engine) as session:
         shop.order(session)
@@ -156,7 +158,7 @@ def test_rollback_that_bypasses_the_session_discards_the_event(
     assert shop.stored() == (0, 0)
 
 
-def test_closed_session_does_not_publish_with_its_next_commit(shop: Shop) -> None:
+def test_closed_session_does_not_publish_with_its_next_commit(shop: ShopApplication) -> None:
     session = Session(shop.engine)
     shop.order(session)
     session.close()
@@ -165,7 +167,7 @@ def test_closed_session_does_not_publish_with_its_next_commit(shop: Shop) -> Non
     assert shop.stored() == (1, 1)
 
 
-def test_event_written_inside_a_savepoint_survives_its_rollback(shop: Shop) -> None:
+def test_event_written_inside_a_savepoint_survives_its_rollback(shop: ShopApplication) -> None:
     with shop.engine.begin() as connection, Session(bind=connection) as session:
         shop.order(session)
         savepoint = connection.begin_nested()
@@ -175,7 +177,9 @@ def test_event_written_inside_a_savepoint_survives_its_rollback(shop: Shop) -> N
     assert shop.stored() == (1, 1)
 
 
-def test_rollback_to_a_savepoint_with_a_comment_keeps_an_earlier_event(shop: Shop) -> None:
+def test_rollback_to_a_savepoint_with_a_comment_keeps_an_earlier_event(
+    shop: ShopApplication,
+) -> None:
     with Session(shop.engine) as session:
         shop.order(session)
         session.execute(text("SAVEPOINT step"))
@@ -185,13 +189,13 @@ def test_rollback_to_a_savepoint_with_a_comment_keeps_an_earlier_event(shop: Sho
     assert shop.stored() == (1, 1)
 
 
-def test_released_savepoint_as_the_first_statement(shop: Shop) -> None:
+def test_released_savepoint_as_the_first_statement(shop: ShopApplication) -> None:
     with Session(shop.engine) as session, session.begin_nested():
         shop.order(session)
     assert shop.stored() == ((1, 1) if shop.engine.dialect.name == "sqlite" else (0, 0))
 
 
-def test_failed_flush_in_a_savepoint_keeps_earlier_events(shop: Shop) -> None:
+def test_failed_flush_in_a_savepoint_keeps_earlier_events(shop: ShopApplication) -> None:
     with Session(shop.engine) as session, session.begin():
         shop.order(session)
         taken = session.scalars(select(Order.id)).one()
@@ -205,7 +209,7 @@ def test_failed_flush_in_a_savepoint_keeps_earlier_events(shop: Shop) -> None:
     assert shop.stored() == (1, 1)
 
 
-def test_full_inbox_rolls_the_outer_transaction_back(shop: Shop) -> None:
+def test_full_inbox_rolls_the_outer_transaction_back(shop: ShopApplication) -> None:
     shop.inbox.set_limits(max_pending=1)
 
     def order_twice() -> None:
@@ -221,7 +225,7 @@ def test_full_inbox_rolls_the_outer_transaction_back(shop: Shop) -> None:
 @pytest.mark.parametrize(
     "hook", ["before_flush", "after_flush", "after_flush_postexec", "before_commit"]
 )
-def test_publish_from_a_session_hook(shop: Shop, hook: str) -> None:
+def test_publish_from_a_session_hook(shop: ShopApplication, hook: str) -> None:
     with Session(shop.engine) as session:
         event.listen(session, hook, lambda *_: shop.publish(session))
         session.add(Order())
@@ -229,7 +233,7 @@ def test_publish_from_a_session_hook(shop: Shop, hook: str) -> None:
     assert shop.stored() == (1, 1)
 
 
-def test_scoped_session(shop: Shop) -> None:
+def test_scoped_session(shop: ShopApplication) -> None:
     session = scoped_session(sessionmaker(shop.engine))
     for ending in (session.commit, session.rollback, session.commit):
         shop.order(session)
@@ -238,7 +242,7 @@ def test_scoped_session(shop: Shop) -> None:
     assert shop.stored() == (2, 2)
 
 
-def test_flask_sqlalchemy_session(shop: Shop) -> None:
+def test_flask_sqlalchemy_session(shop: ShopApplication) -> None:
     app = Flask(__name__)
     app.config["SQLALCHEMY_DATABASE_URI"] = shop.engine.url
     if shop.engine.dialect.name != "sqlite":
@@ -259,7 +263,7 @@ def test_flask_sqlalchemy_session(shop: Shop) -> None:
 
 @pytest.mark.servers_only
 @pytest.mark.parametrize("owner", ["session", "connection", "prepared connection"])
-def test_two_phase_commit(shop: Shop, owner: str) -> None:
+def test_two_phase_commit(shop: ShopApplication, owner: str) -> None:
     if owner == "session":
         with Session(shop.engine, twophase=True) as session, session.begin():
             shop.order(session)
@@ -274,14 +278,14 @@ def test_two_phase_commit(shop: Shop, owner: str) -> None:
     assert shop.stored() == (1, 1)
 
 
-def test_autocommit_is_refused(shop: Shop) -> None:
+def test_autocommit_is_refused(shop: ShopApplication) -> None:
     engine: Engine = shop.engine.execution_options(isolation_level="AUTOCOMMIT")
     with Session(engine) as session, pytest.raises(UnsupportedSession, match="autocommit"):
         shop.publish(session)
     assert shop.stored() == (0, 0)
 
 
-def test_unsupported_session_error_names_a_remedy(shop: Shop) -> None:
+def test_unsupported_session_error_names_a_remedy(shop: ShopApplication) -> None:
     postgres: Any = create_mock_engine("postgresql+psycopg2://", print)
     django = type("DatabaseWrapper", (), {"__module__": "django.db"})()
     with shop.engine.connect() as connection:
@@ -298,7 +302,7 @@ def test_unsupported_session_error_names_a_remedy(shop: Shop) -> None:
                 producer_of(given, "svc_" + "0" * 32)
 
 
-def test_pending_changes_are_written_before_the_inbox_is_locked(shop: Shop) -> None:
+def test_pending_changes_are_written_before_the_inbox_is_locked(shop: ShopApplication) -> None:
     statements: list[str] = []
     event.listen(shop.engine, "before_cursor_execute", lambda *args: statements.append(args[2]))
     with Session(shop.engine, autoflush=False) as session, session.begin():
@@ -307,7 +311,7 @@ def test_pending_changes_are_written_before_the_inbox_is_locked(shop: Shop) -> N
     assert statements[0].startswith("INSERT INTO application_order")
 
 
-def test_application_that_records_its_queries_publishes(shop: Shop) -> None:
+def test_application_that_records_its_queries_publishes(shop: ShopApplication) -> None:
     app = Flask(__name__)
     app.config.update(SQLALCHEMY_DATABASE_URI=shop.engine.url, SQLALCHEMY_RECORD_QUERIES=True)
     db = SQLAlchemy(app)
@@ -335,7 +339,7 @@ sentry_sdk.capture_message("published")
 """
 
 
-def test_application_with_sentry_publishes(shop: Shop) -> None:
+def test_application_with_sentry_publishes(shop: ShopApplication) -> None:
     """Sentry listens to all engines of a process, so the application has its own."""
     url = shop.engine.url.render_as_string(hide_password=False)
     clients = shop.inbox.tenant.service.public_id, shop.inbox.agent.public_id

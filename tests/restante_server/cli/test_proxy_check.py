@@ -42,7 +42,7 @@ class Behaviour:
     holds: threading.Event | None = None
 
 
-class Handler(BaseHTTPRequestHandler):
+class ProxyHandler(BaseHTTPRequestHandler):
     is_: Behaviour
 
     def tell(self, status: int, body: bytes = b"", *, ours: bool = True, **fields: str) -> None:
@@ -106,7 +106,7 @@ class Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def fake_proxy(behaviour: Behaviour) -> Iterator[str]:
-    handler = type("Here", (Handler,), {"is_": behaviour})
+    handler = type("Here", (ProxyHandler,), {"is_": behaviour})
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     url = f"http://127.0.0.1:{server.server_port}"
@@ -192,7 +192,7 @@ def test_stream_check_is_skipped_without_credentials() -> None:
 
 
 def test_rejected_credentials_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Handler, "do_POST", lambda self: self.tell(401))
+    monkeypatch.setattr(ProxyHandler, "do_POST", lambda self: self.tell(401))
     found = [finding.subject for finding in run_check(Behaviour())]
     assert found == ["streams"]
 

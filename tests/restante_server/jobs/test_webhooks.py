@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from restante_server.jobs.callbacks import WebhookJob, start_threads
-from tests.blueprints.support.callbacks import Receiver, http
+from tests.blueprints.support.callbacks import WebhookReceiver, http
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant
@@ -22,7 +22,7 @@ EVENTS = 2
 
 
 @dataclass
-class Hanging(Receiver):
+class Hanging(WebhookReceiver):
     """A receiver whose "hangs" hosts block until `may_answer` is set."""
 
     may_answer: threading.Event = field(default_factory=threading.Event)

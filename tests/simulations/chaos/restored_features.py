@@ -15,7 +15,7 @@ from restante.storage.transaction import Database
 from restante_server.jobs.runtime import Runtime, make_maintenance_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.resources import seed_resources
-from tests.blueprints.support.callbacks import Receiver, call_out_to, http
+from tests.blueprints.support.callbacks import WebhookReceiver, call_out_to, http
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import Route, routes
 from tests.end_to_end.browser.pages import pages_of
@@ -67,7 +67,7 @@ def _call(route: Route, resources: Resources) -> None:
 
 def _run_jobs(world: World, folder: Path) -> None:
     """Run all jobs now, and again when the restored rows are old enough for retention."""
-    receiver = call_out_to(world, Receiver(lambda _: http(b""))).receiver
+    receiver = call_out_to(world, WebhookReceiver(lambda _: http(b""))).receiver
     runtime = Runtime(world.state, folder)
     assert runtime.maintenance is not None
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]

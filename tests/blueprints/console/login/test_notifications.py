@@ -14,21 +14,23 @@ from restante.models import metadata
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to
-from tests.restante.member_notifications.receiver import URL, Receiver
+from tests.restante.member_notifications.receiver import URL, NotificationReceiver
 from tests.support.world import World
 
 SAVE, TEST = "/account/notifications", "/account/notifications/test"
 
 
 @pytest.fixture
-def receiver(world: World) -> Receiver:
-    receiver = Receiver()
+def receiver(world: World) -> NotificationReceiver:
+    receiver = NotificationReceiver()
     world.app.extensions["restante"] = replace(world.state, egress=receiver.egress)
     return receiver
 
 
 @pytest.fixture
-def member(world: World, receiver: Receiver, caplog: pytest.LogCaptureFixture) -> Browser:
+def member(
+    world: World, receiver: NotificationReceiver, caplog: pytest.LogCaptureFixture
+) -> Browser:
     caplog.set_level(logging.DEBUG, "restante")
     browser = signed_in(world)
     browser.get("/account")
@@ -37,7 +39,7 @@ def member(world: World, receiver: Receiver, caplog: pytest.LogCaptureFixture) -
 
 
 def test_member_tests_and_turns_off_notifications(
-    world: World, member: Browser, receiver: Receiver
+    world: World, member: Browser, receiver: NotificationReceiver
 ) -> None:
     member.submit(TEST)
     assert "The last message was delivered" in member.page.text
@@ -50,7 +52,7 @@ def test_member_tests_and_turns_off_notifications(
 
 
 def test_secrets_and_responses_are_not_shown_stored_or_logged(
-    world: World, member: Browser, receiver: Receiver, caplog: pytest.LogCaptureFixture
+    world: World, member: Browser, receiver: NotificationReceiver, caplog: pytest.LogCaptureFixture
 ) -> None:
     receiver.status = 403
     page = member.submit(TEST).text
@@ -64,7 +66,9 @@ def test_secrets_and_responses_are_not_shown_stored_or_logged(
     assert "secret-" not in f"{page}{rows}{logs}"
 
 
-def test_token_is_not_sent_to_a_changed_url(member: Browser, receiver: Receiver) -> None:
+def test_token_is_not_sent_to_a_changed_url(
+    member: Browser, receiver: NotificationReceiver
+) -> None:
     member.submit(TEST)
     member.submit(SAVE, format="ntfy", url="https://other.example.com/topic")
     member.submit(TEST)
@@ -72,7 +76,7 @@ def test_token_is_not_sent_to_a_changed_url(member: Browser, receiver: Receiver)
 
 
 def test_host_with_a_private_address_names_the_setting(
-    world: World, member: Browser, receiver: Receiver
+    world: World, member: Browser, receiver: NotificationReceiver
 ) -> None:
     network, receiver.address = call_out_to(world), "10.0.0.7"
     page = member.submit(TEST).text
@@ -98,7 +102,7 @@ def test_invalid_values_are_explained_but_not_repeated(member: Browser) -> None:
 
 
 def test_tests_are_rate_limited(
-    member: Browser, receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+    member: Browser, receiver: NotificationReceiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rate_limits, "WINDOW", timedelta(hours=1))
     assert [member.submit(TEST).status_code for _ in range(4)] == [200, 200, 200, 429]

@@ -20,7 +20,7 @@ from restante_server.cli.demo import make_demo
 from restante_server.demo import sample_process
 from restante_server.demo.sample_process import SampleProcess, SampleStatus
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
+from tests.blueprints.support.callbacks import SECRET, WebhookReceiver, call_out_to
 from tests.support.waiting import wait_until
 from tests.support.world import World
 
@@ -106,7 +106,7 @@ def test_older_sample_data_is_taken_over(world: World, samples: SampleProcess, h
     database = world.state.database
     grants = [f"agent:demo:{action}" for action in ("read", "claim", "callback")]
     agent = world.agent("demo", "sample-shipping", grants)
-    call_out_to(world, Receiver())
+    call_out_to(world, WebhookReceiver())
     body = {"url": "https://hooks.example.com/", "secret": SECRET, "mode": "deliver"}
     assert agent.post("A/callbacks", body).status_code == 201
     database.run(lambda s: s.execute(update(Callback).values(url=f"https://{host}/events")))

@@ -6,15 +6,15 @@ from collections.abc import Callable
 import pytest
 
 from restante.notifications.hub import Subscription
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World
 
 
 @pytest.fixture
-def model(alice: Caller) -> Model:
+def model(alice: Caller) -> ToolCaller:
     """A model that is connected as alice."""
-    return Model(alice)
+    return ToolCaller(alice)
 
 
 @pytest.fixture

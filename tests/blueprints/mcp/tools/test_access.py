@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.support.world import Caller, World, unknown_id, verbs
 
 LEASE = f"{unknown_id('evt')}:1"
@@ -36,18 +36,18 @@ def stranger(world: World) -> Caller:
 
 
 def test_lease_of_another_agent_is_like_an_unknown_one(
-    model: Model, alice: Caller, bob: Caller, stranger: Caller
+    model: ToolCaller, alice: Caller, bob: Caller, stranger: Caller
 ) -> None:
     alice.publish(alice)
     lease = model.claim()["lease"]
-    for thief in (Model(bob), Model(stranger)):
+    for thief in (ToolCaller(bob), ToolCaller(stranger)):
         for handle in (lease, LEASE):
             for tool, arguments in list_lease_calls(handle):
                 assert f"You hold no lease named {handle}." in thief.fails(tool, **arguments)
     model.ok("ack", lease=lease)
 
 
-def test_forged_lease_changes_nothing(model: Model, alice: Caller) -> None:
+def test_forged_lease_changes_nothing(model: ToolCaller, alice: Caller) -> None:
     event_id = alice.publish(alice)[0]["event_id"]
     for suffix in (":1", ":0", ":01", ":-1", ":1\n", ":1/../ack", ":" + "9" * 30, ":\u0661"):
         for tool, arguments in list_lease_calls(event_id + suffix):
@@ -57,11 +57,11 @@ def test_forged_lease_changes_nothing(model: Model, alice: Caller) -> None:
     model.ok("ack", lease=model.claim()["lease"])
 
 
-def test_another_tenant_cannot_be_named(model: Model, alice: Caller, stranger: Caller) -> None:
+def test_another_tenant_cannot_be_named(model: ToolCaller, alice: Caller, stranger: Caller) -> None:
     event_id = alice.publish(alice)[0]["event_id"]
     model.ok("ack", lease=model.claim()["lease"], result="x" * 20_000)
     continuation = model.ok("receipt", event_id=event_id)["continuation"]
-    thief = Model(stranger)
+    thief = ToolCaller(stranger)
     assert f"an event with the ID '{event_id}'" in thief.fails("receipt", event_id=event_id)
     assert "You did not publish" in thief.fails("read_more", continuation=continuation)
     for recipient in ("alice", alice.id):
@@ -98,7 +98,7 @@ def test_missing_scope_is_explained_and_audited(world: World, alice: Caller) -> 
         ],
     }
     for action, denied in calls.items():
-        model = Model(world.narrowed(alice, verbs("main", *calls.keys() - {action})))
+        model = ToolCaller(world.narrowed(alice, verbs("main", *calls.keys() - {action})))
         for tool, arguments in denied:
             error = model.fails(tool, **arguments)
             assert f"agent:main:{action}" in error
@@ -109,14 +109,14 @@ def test_missing_scope_is_explained_and_audited(world: World, alice: Caller) -> 
     assert (alice.id, "POST /mcp") in [(entry["actor"]["id"], entry["target"]) for entry in entries]
 
 
-def test_project_outside_the_token_is_denied(model: Model, alice: Caller) -> None:
+def test_project_outside_the_token_is_denied(model: ToolCaller, alice: Caller) -> None:
     assert "agent:other:publish" in model.fails("publish", **NOTE, project="other")
     assert "agent:other:read" in model.fails("memory_get", key="k", project="other")
-    assert "agent:other:claim" in Model(alice, "project=other").fails("claim")
+    assert "agent:other:claim" in ToolCaller(alice, "project=other").fails("claim")
 
 
 def test_service_can_publish_but_has_no_inbox(ci: Caller, alice: Caller) -> None:
-    model = Model(ci)
+    model = ToolCaller(ci)
     (event,) = model.ok("publish", **NOTE, project="main")["events"]
     assert model.ok("receipt", event_id=event["event_id"])["status"] == "pending"
     for tool, arguments in [

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.mcp_model import HOSTILE, Model
+from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
 
@@ -16,30 +16,30 @@ both_ways = pytest.mark.parametrize("target", [BY_NAME, BY_CAPABILITY], ids=["na
 
 
 @pytest.fixture
-def reviewer(bob: Caller, admin: Caller) -> Model:
+def reviewer(bob: Caller, admin: Caller) -> ToolCaller:
     """Bob, with the capability `review`."""
     changes = {"capabilities": ["review"], "description": "THEIRS: reviews <code>"}
     assert admin.call("PATCH", f"admin/agents/{bob.id}", json=changes).status_code == 200
-    return Model(bob)
+    return ToolCaller(bob)
 
 
-def answer(model: Model, result: Any = HOSTILE) -> None:
+def answer(model: ToolCaller, result: Any = HOSTILE) -> None:
     model.ok("ack", lease=model.claim()["lease"], result=result)
 
 
-def fetch(model: Model, asked: dict[str, Any], **arguments: Any) -> dict[str, Any]:
+def fetch(model: ToolCaller, asked: dict[str, Any], **arguments: Any) -> dict[str, Any]:
     """Follow the advice of a pending `ask`."""
     return model.ok("receipt", event_id=asked["event_id"], **arguments)
 
 
-def test_agents_lists_names_and_marks_descriptions(model: Model, reviewer: Model) -> None:
+def test_agents_lists_names_and_marks_descriptions(model: ToolCaller, reviewer: ToolCaller) -> None:
     assert [entry["name"] for entry in model.content(model.ok("agents"))] == ["alice", "bob"]
     (entry,) = model.content(model.ok("agents", capability="review", project="main"))
     assert (entry["name"], entry["description"]) == ("bob", "THEIRS: reviews <code>")
     assert entry["presence"] in ("polling", "offline")
 
 
-def test_agents_is_paged(model: Model, bob: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_agents_is_paged(model: ToolCaller, bob: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("blueprints.mcp.tools.directory.PAGE_SIZE", 1)
     token = model.ok("agents")["next_page_token"]
     assert model.content(model.ok("agents", page_token=token))[0]["name"] == "bob"
@@ -48,7 +48,7 @@ def test_agents_is_paged(model: Model, bob: Caller, monkeypatch: pytest.MonkeyPa
 
 @both_ways
 def test_answer_within_the_wait_is_returned_and_not_delivered_again(
-    model: Model, reviewer: Model, while_waiting: WhileWaiting, target: dict[str, str]
+    model: ToolCaller, reviewer: ToolCaller, while_waiting: WhileWaiting, target: dict[str, str]
 ) -> None:
     timeouts = while_waiting(lambda: answer(reviewer, HOSTILE * 200))
     asked = model.ok("ask", payload={"q": 1}, **target)
@@ -60,7 +60,7 @@ def test_answer_within_the_wait_is_returned_and_not_delivered_again(
 
 @both_ways
 def test_late_answer_arrives_as_a_report(
-    model: Model, reviewer: Model, target: dict[str, str]
+    model: ToolCaller, reviewer: ToolCaller, target: dict[str, str]
 ) -> None:
     asked = model.ok("ask", payload={"q": 1}, seconds=0, **target)
     request_id = asked.get("assignment_id", asked["event_id"])
@@ -77,7 +77,7 @@ def test_late_answer_arrives_as_a_report(
 
 @both_ways
 def test_fetching_a_late_answer_dismisses_only_its_report(
-    model: Model, alice: Caller, reviewer: Model, target: dict[str, str]
+    model: ToolCaller, alice: Caller, reviewer: ToolCaller, target: dict[str, str]
 ) -> None:
     first, second = (model.ok("ask", payload={}, seconds=0, **target) for _ in range(2))
     assert "no answer yet" in fetch(model, first)["next"]
@@ -93,7 +93,7 @@ def test_fetching_a_late_answer_dismisses_only_its_report(
 @both_ways
 @pytest.mark.parametrize("is_fetched", [False, True])
 def test_failure_arrives_once_with_its_reason(
-    model: Model, reviewer: Model, target: dict[str, str], *, is_fetched: bool
+    model: ToolCaller, reviewer: ToolCaller, target: dict[str, str], *, is_fetched: bool
 ) -> None:
     asked = model.ok("ask", payload={}, seconds=0, **target)
     reviewer.ok("reject", lease=reviewer.claim()["lease"], reason="THEIRS")
@@ -105,7 +105,7 @@ def test_failure_arrives_once_with_its_reason(
 
 
 def test_receipt_leaves_a_report_that_ask_did_not_request(
-    model: Model, alice: Caller, reviewer: Model
+    model: ToolCaller, alice: Caller, reviewer: ToolCaller
 ) -> None:
     (event,) = alice.publish(reviewer.caller, report=["completed"])
     answer(reviewer)
@@ -114,7 +114,7 @@ def test_receipt_leaves_a_report_that_ask_did_not_request(
 
 
 def test_report_stays_if_the_client_has_disconnected(
-    model: Model, alice: Caller, reviewer: Model, monkeypatch: pytest.MonkeyPatch
+    model: ToolCaller, alice: Caller, reviewer: ToolCaller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = model.ok("ask", payload={}, seconds=0, **BY_NAME)
     answer(reviewer)
@@ -127,7 +127,10 @@ def test_report_stays_if_the_client_has_disconnected(
 
 
 def test_agents_that_ask_each_other_both_finish(
-    model: Model, reviewer: Model, while_waiting: WhileWaiting, monkeypatch: pytest.MonkeyPatch
+    model: ToolCaller,
+    reviewer: ToolCaller,
+    while_waiting: WhileWaiting,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("blueprints.mcp.tools.outcomes.DEFAULT_WAIT_SECONDS", 0)
     second: dict[str, Any] = {}
@@ -147,9 +150,9 @@ def test_agents_that_ask_each_other_both_finish(
 
 
 def test_older_events_in_the_inbox_do_not_end_a_long_wait(
-    model: Model,
+    model: ToolCaller,
     alice: Caller,
-    reviewer: Model,
+    reviewer: ToolCaller,
     while_waiting: WhileWaiting,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -160,7 +163,7 @@ def test_older_events_in_the_inbox_do_not_end_a_long_wait(
 
 
 def test_token_that_expires_during_the_wait_does_not_hide_the_request(
-    world: World, model: Model, reviewer: Model, while_waiting: WhileWaiting
+    world: World, model: ToolCaller, reviewer: ToolCaller, while_waiting: WhileWaiting
 ) -> None:
     def expire() -> None:
         world.pass_time(700)
@@ -172,7 +175,9 @@ def test_token_that_expires_during_the_wait_does_not_hide_the_request(
 
 
 @both_ways
-def test_ask_with_a_key_is_sent_once(model: Model, reviewer: Model, target: dict[str, str]) -> None:
+def test_ask_with_a_key_is_sent_once(
+    model: ToolCaller, reviewer: ToolCaller, target: dict[str, str]
+) -> None:
     call = {"payload": {}, "seconds": 0, "idempotency_key": "q-1", **target}
     assert model.ok("ask", **call)["event_id"] == model.ok("ask", **call)["event_id"]
     answer(reviewer, 7)
@@ -183,28 +188,30 @@ def test_ask_with_a_key_is_sent_once(model: Model, reviewer: Model, target: dict
 
 @both_ways
 def test_service_gets_its_answer_without_a_report(
-    ci: Caller, reviewer: Model, while_waiting: WhileWaiting, target: dict[str, str]
+    ci: Caller, reviewer: ToolCaller, while_waiting: WhileWaiting, target: dict[str, str]
 ) -> None:
-    service = Model(ci, "project=main")
+    service = ToolCaller(ci, "project=main")
     asked = service.ok("ask", payload={}, seconds=0, **target)
     assert "inbox" not in asked["next"]
     while_waiting(lambda: answer(reviewer, 7))
     assert service.content(fetch(service, asked, seconds=55))["result"] == 7
 
 
-def test_type_defaults_to_the_payloads_and_then_to_request(model: Model, bob: Caller) -> None:
+def test_type_defaults_to_the_payloads_and_then_to_request(model: ToolCaller, bob: Caller) -> None:
     for arguments in ({"payload": {}}, {"payload": {"type": "a"}}, {"payload": {}, "type": "b"}):
         model.ok("ask", to="bob", seconds=0, **arguments)
     assert [event["type"] for event in bob.claim()] == ["request", "a", "b"]
 
 
-def test_ask_needs_a_target(model: Model) -> None:
+def test_ask_needs_a_target(model: ToolCaller) -> None:
     assert "missing. Give either to or capability" in model.fails("ask", payload={})
     unroutable = model.ok("ask", payload={}, **BY_CAPABILITY)
     assert (unroutable["status"], "Call agents" in unroutable["next"]) == ("unroutable", True)
 
 
-def test_type_of_an_assignment_goes_into_its_payload(model: Model, reviewer: Model) -> None:
+def test_type_of_an_assignment_goes_into_its_payload(
+    model: ToolCaller, reviewer: ToolCaller
+) -> None:
     for payload in ({}, {"n": 2**70}, {"type": "t"}):
         model.ok("ask", payload=payload, type="t", seconds=0, **BY_CAPABILITY)
         assert reviewer.content(reviewer.claim())["payload"] == payload | {"type": "t"}
@@ -212,15 +219,19 @@ def test_type_of_an_assignment_goes_into_its_payload(model: Model, reviewer: Mod
 
 
 @both_ways
-def test_ask_takes_a_deadline(model: Model, reviewer: Model, target: dict[str, str]) -> None:
+def test_ask_takes_a_deadline(
+    model: ToolCaller, reviewer: ToolCaller, target: dict[str, str]
+) -> None:
     model.ok("ask", payload={}, seconds=0, deadline_seconds=600, **target)
     assert "expires_at" in reviewer.claim()
 
 
 def test_receipt_follows_an_assignment_to_the_next_agent(
-    world: World, model: Model, bob: Caller
+    world: World, model: ToolCaller, bob: Caller
 ) -> None:
-    peers = {peer.id: Model(peer) for peer in (bob, world.agent("acme", "carol", verbs("main")))}
+    peers = {
+        peer.id: ToolCaller(peer) for peer in (bob, world.agent("acme", "carol", verbs("main")))
+    }
     asked = model.ok("ask", payload={}, to=["bob", "carol"], seconds=0, unread_timeout_seconds=600)
     first = peers.pop(asked["recipient_id"])
     first.ok("reject", lease=first.claim()["lease"], reason="no")
@@ -231,7 +242,7 @@ def test_receipt_follows_an_assignment_to_the_next_agent(
 
 @both_ways
 def test_late_report_names_the_request_the_task_and_the_last_error(
-    model: Model, alice: Caller, reviewer: Model, target: dict[str, str]
+    model: ToolCaller, alice: Caller, reviewer: ToolCaller, target: dict[str, str]
 ) -> None:
     alice.publish(alice)
     task = model.claim()
@@ -245,23 +256,23 @@ def test_late_report_names_the_request_the_task_and_the_last_error(
         assert model.content(result)["last_error"]["message"] == "THEIRS is down"
 
 
-def test_report_shows_no_free_text_as_its_task(model: Model, reviewer: Model) -> None:
+def test_report_shows_no_free_text_as_its_task(model: ToolCaller, reviewer: ToolCaller) -> None:
     model.caller.publish(reviewer.caller, report=["completed"], causation_id="THEIRS")
     answer(reviewer)
     assert "task_event_id" not in model.claim()
 
 
 def test_report_arrives_even_if_its_request_cannot_be_read(
-    world: World, model: Model, reviewer: Model
+    world: World, model: ToolCaller, reviewer: ToolCaller
 ) -> None:
     asked = model.ok("ask", payload={}, to="bob", seconds=0)
     answer(reviewer)
-    report = Model(world.narrowed(model.caller, verbs("main", "claim"))).claim()
+    report = ToolCaller(world.narrowed(model.caller, verbs("main", "claim"))).claim()
     assert report["request_event_id"] == asked["event_id"]
     assert model.content(report)["request"] is None
 
 
-def test_receipt_between_attempts_has_one_status(model: Model, reviewer: Model) -> None:
+def test_receipt_between_attempts_has_one_status(model: ToolCaller, reviewer: ToolCaller) -> None:
     asked = model.ok("ask", payload={}, to="bob", seconds=0)
     reviewer.ok("release", lease=reviewer.claim()["lease"], error="down", delay_seconds=600)
     assert fetch(model, asked)["status"] == "pending"
@@ -269,12 +280,12 @@ def test_receipt_between_attempts_has_one_status(model: Model, reviewer: Model) 
     assert "claimed" not in model.text
 
 
-def test_agents_marks_the_caller(model: Model, bob: Caller) -> None:
+def test_agents_marks_the_caller(model: ToolCaller, bob: Caller) -> None:
     assert [entry.get("is_you") for entry in model.content(model.ok("agents"))] == [True, None]
 
 
 def test_ask_by_capability_skips_the_asker(
-    model: Model, reviewer: Model, alice: Caller, admin: Caller
+    model: ToolCaller, reviewer: ToolCaller, alice: Caller, admin: Caller
 ) -> None:
     admin.call("PATCH", f"admin/agents/{alice.id}", json={"capabilities": ["review", "own"]})
     for key in ("first", "second", "second"):

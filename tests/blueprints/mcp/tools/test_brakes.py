@@ -6,18 +6,18 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.support.world import Caller
 
 
 @pytest.mark.parametrize("tool", ["publish", "ack", "ask", "assign", "room_post"])
 def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
-    model: Model, alice: Caller, bob: Caller, admin: Caller, tool: str
+    model: ToolCaller, alice: Caller, bob: Caller, admin: Caller, tool: str
 ) -> None:
     assert admin.call("PATCH", "admin/projects/main", json={"max_hops": 1}).status_code == 200
     room = alice.post("rooms", {"project": "main", "name": "r", "members": ["bob"]}).json
 
-    def send(sender: Model, lease: str, to: str) -> dict[str, Any]:
+    def send(sender: ToolCaller, lease: str, to: str) -> dict[str, Any]:
         message = {"payload": {"type": "t"}, "to": [to]}
         arguments = {
             "publish": {**message, "lease": lease},
@@ -30,14 +30,16 @@ def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
 
     cause_id = bob.publish(alice)[0]["event_id"]
     assert "loop" not in send(model, model.claim()["lease"], "bob")["next"]
-    other = Model(bob)
+    other = ToolCaller(bob)
     lease = other.claim()
     assert other.content(lease)["causation_id"] == cause_id
     assert "The loop limit stopped" in send(other, lease["lease"], "alice")["next"]
     assert model.ok("claim")["leases"] == []
 
 
-def test_throttled_claim_says_when_to_return(model: Model, alice: Caller, admin: Caller) -> None:
+def test_throttled_claim_says_when_to_return(
+    model: ToolCaller, alice: Caller, admin: Caller
+) -> None:
     admin.call("PATCH", f"admin/agents/{alice.id}", json={"max_claims_per_hour": 1})
     for _ in range(2):
         alice.publish(alice)
@@ -51,10 +53,10 @@ def test_throttled_claim_says_when_to_return(model: Model, alice: Caller, admin:
 
 @pytest.mark.parametrize("to", ["bob", ["bob", "alice"]])
 def test_question_rejected_for_a_loop_is_not_rerouted_and_tells_the_asker_to_reject(
-    model: Model, bob: Caller, to: str | list[str]
+    model: ToolCaller, bob: Caller, to: str | list[str]
 ) -> None:
     sent = model.ok("ask", payload={}, to=to, seconds=0)
-    other = Model(bob) if sent["recipient_id"] == bob.id else model
+    other = ToolCaller(bob) if sent["recipient_id"] == bob.id else model
     other.ok("reject", lease=other.claim()["lease"], reason="loop: Too far.")
     ended = model.ok("receipt", event_id=sent["event_id"])
     assert ended["status"] == ("quarantined" if to == "bob" else "unroutable")

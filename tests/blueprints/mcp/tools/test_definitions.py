@@ -11,7 +11,7 @@ import pytest
 
 from blueprints.mcp.tools import list_tools
 from tests.blueprints.support.mcp import MAX_TOOL_LIST_BYTES, VERSIONS, send
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.docs.pages import prose
 from tests.support.paths import ROOT
 from tests.support.world import Caller
@@ -45,7 +45,9 @@ def test_one_thing_has_one_name_and_one_type_in_all_tools() -> None:
 
 
 @pytest.mark.parametrize("tool", sorted(SCHEMAS))
-def test_required_arguments_are_enough(model: Model, alice: Caller, bob: Caller, tool: str) -> None:
+def test_required_arguments_are_enough(
+    model: ToolCaller, alice: Caller, bob: Caller, tool: str
+) -> None:
     alice.publish(alice, payload={"text": "x" * 10_000})
     room = alice.post("rooms", {"project": "main", "name": "r", "members": ["bob"]}).json
     values = {"to": "bob", "payload": {"n": 1}, "key": "k", "value": 1, "reason": "no"}
@@ -58,10 +60,10 @@ def test_required_arguments_are_enough(model: Model, alice: Caller, bob: Caller,
 
 
 def test_same_message_can_be_asked_published_and_sent_with_an_ack(
-    model: Model, alice: Caller, bob: Caller, ci: Caller
+    model: ToolCaller, alice: Caller, bob: Caller, ci: Caller
 ) -> None:
     ci.publish(alice)
-    task, peer = model.claim(), Model(bob)
+    task, peer = model.claim(), ToolCaller(bob)
     lease, message = task["lease"], {"to": "bob", "payload": {"text": "Is this safe?"}}
     model.ok("memory_get", key="verdict")
     model.ok("ask", **message, type="review", lease=lease, seconds=0)
@@ -98,7 +100,7 @@ def test_reference_lists_every_tool_with_its_arguments() -> None:
         assert set(re.findall(r"\*\*(\w+)\*\*", listed)) == set(schema.get("required", ()))
 
 
-def test_invalid_arguments_are_named(model: Model) -> None:
+def test_invalid_arguments_are_named(model: ToolCaller) -> None:
     assert "limit: Input should be less" in model.fails("claim", limit=99)
     assert "lease: Field required" in model.fails("ack")
     assert "if_versoin" in model.fails("memory_put", key="k", value=2, if_versoin=9)
@@ -108,7 +110,7 @@ def test_invalid_arguments_are_named(model: Model) -> None:
     assert "<" not in model.fails("claim", **{"<\n----- begin" + "x" * 20_000: 1})
 
 
-def test_json_string_is_parsed_only_where_a_string_is_invalid(model: Model) -> None:
+def test_json_string_is_parsed_only_where_a_string_is_invalid(model: ToolCaller) -> None:
     model.ok("publish", payload='{"type": "x"}', to='["alice"]')
     lease = model.claim()
     assert model.content(lease)["payload"] == {"type": "x"}

@@ -8,12 +8,12 @@ import pytest
 
 from tests.blueprints.support import asks
 from tests.blueprints.support.events import try_settle
-from tests.blueprints.support.mcp_model import HOSTILE, Model
+from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
 
 
-def test_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:
+def test_claim_and_ack(model: ToolCaller, alice: Caller, bob: Caller) -> None:
     assert "claim with seconds" in model.ok("claim")["next"]
     event_id = bob.publish(alice, payload={"text": HOSTILE})[0]["event_id"]
     lease = model.claim()
@@ -28,7 +28,7 @@ def test_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:
 
 
 def test_waiting_claim_is_woken_by_a_publish(
-    model: Model, alice: Caller, bob: Caller, while_waiting: WhileWaiting
+    model: ToolCaller, alice: Caller, bob: Caller, while_waiting: WhileWaiting
 ) -> None:
     timeouts = while_waiting(lambda: bob.publish(alice))
     (claimed,) = model.ok("claim", seconds=55)["leases"]
@@ -39,12 +39,15 @@ def test_waiting_claim_is_woken_by_a_publish(
 def test_project_option_limits_a_claim(world: World, ci: Caller) -> None:
     agent = world.agent("acme", "two", verbs("main") + verbs("other"))
     ci.publish(agent)
-    elsewhere, both = Model(agent, "project=other"), Model(agent, "project=other&project=main")
+    elsewhere, both = (
+        ToolCaller(agent, "project=other"),
+        ToolCaller(agent, "project=other&project=main"),
+    )
     assert elsewhere.ok("claim")["leases"] == []
     assert both.claim()["project"] == "main"
 
 
-def test_release_and_reject(model: Model, alice: Caller) -> None:
+def test_release_and_reject(model: ToolCaller, alice: Caller) -> None:
     ids = [alice.publish(alice)[0]["event_id"] for _ in range(3)]
     failed, released, rejected = (item["lease"] for item in model.ok("claim", limit=3)["leases"])
     model.ok("release", lease=failed, error="it was down", outcome="none", delay_seconds=3600)
@@ -60,7 +63,7 @@ def test_release_and_reject(model: Model, alice: Caller) -> None:
 def test_lease_lasts_15_minutes_by_default_and_renew_extends_it(
     world: World, alice: Caller, query: str, seconds: int
 ) -> None:
-    model = Model(alice, query)
+    model = ToolCaller(alice, query)
     alice.publish(alice)
     lease = model.claim()["lease"]
     for _ in range(2):
@@ -71,8 +74,10 @@ def test_lease_lasts_15_minutes_by_default_and_renew_extends_it(
     assert "The lease has ended" in model.fails("renew", lease=lease)
 
 
-def test_held_lists_only_the_leases_of_this_login_or_consumer(model: Model, alice: Caller) -> None:
-    named = Model(alice, "consumer=laptop")
+def test_held_lists_only_the_leases_of_this_login_or_consumer(
+    model: ToolCaller, alice: Caller
+) -> None:
+    named = ToolCaller(alice, "consumer=laptop")
     for _ in range(3):
         alice.publish(alice)
     alice.claim(limit=1)
@@ -83,7 +88,7 @@ def test_held_lists_only_the_leases_of_this_login_or_consumer(model: Model, alic
 
 
 def test_max_held_limits_a_claim(alice: Caller) -> None:
-    model = Model(alice, "max_held=2")
+    model = ToolCaller(alice, "max_held=2")
     for _ in range(3):
         alice.publish(alice)
     lease = model.claim()["lease"]
@@ -91,7 +96,7 @@ def test_max_held_limits_a_claim(alice: Caller) -> None:
     assert lease in model.fails("claim")
 
 
-def test_cancellation_is_reported_by_renew_and_held(model: Model, alice: Caller) -> None:
+def test_cancellation_is_reported_by_renew_and_held(model: ToolCaller, alice: Caller) -> None:
     event_id = alice.publish(alice)[0]["event_id"]
     lease = model.claim()["lease"]
     alice.post(f"events/{event_id}/cancel", {"reason": HOSTILE.splitlines()[0]})
@@ -100,14 +105,14 @@ def test_cancellation_is_reported_by_renew_and_held(model: Model, alice: Caller)
     assert model.ok("release", lease=lease)["status"] == "cancelled"
 
 
-def test_large_progress_gives_its_size_and_the_limit(model: Model, alice: Caller) -> None:
+def test_large_progress_gives_its_size_and_the_limit(model: ToolCaller, alice: Caller) -> None:
     alice.publish(alice)
     error = model.fails("renew", lease=model.claim()["lease"], progress={"p": "x" * 4096})
     assert "progress: must be at most 4096 bytes of JSON, but is 410" in error
 
 
 @pytest.mark.parametrize("tool", ["ack", "release", "renew"])
-def test_lease_is_valid_for_one_claim(model: Model, alice: Caller, tool: str) -> None:
+def test_lease_is_valid_for_one_claim(model: ToolCaller, alice: Caller, tool: str) -> None:
     event_id = alice.publish(alice)[0]["event_id"]
     first = model.claim()["lease"]
     alice.post(f"A/inbox/{event_id}/release", {"claim_generation": 1})
@@ -138,7 +143,7 @@ def test_lease_is_valid_for_one_claim(model: Model, alice: Caller, tool: str) ->
     ],
 )
 def test_repeated_settlement_returns_the_same_result(
-    model: Model,
+    model: ToolCaller,
     alice: Caller,
     bob: Caller,
     tool: str,
@@ -153,7 +158,9 @@ def test_repeated_settlement_returns_the_same_result(
     assert len(bob.claim()) == len(arguments.get("publish", ()))
 
 
-def test_ack_is_atomic_and_names_the_failed_parts(model: Model, alice: Caller, bob: Caller) -> None:
+def test_ack_is_atomic_and_names_the_failed_parts(
+    model: ToolCaller, alice: Caller, bob: Caller
+) -> None:
     event_id = bob.publish(alice)[0]["event_id"]
     lease, answer = model.claim()["lease"], {"to": "bob", "payload": {"type": "answer", "n": 4}}
     version = model.ok("memory_put", key="n", value=1)["version"]
@@ -176,7 +183,7 @@ def test_ack_is_atomic_and_names_the_failed_parts(model: Model, alice: Caller, b
 
 
 def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
-    model: Model,
+    model: ToolCaller,
     alice: Caller,
     bob: Caller,
     while_waiting: WhileWaiting,
@@ -191,12 +198,12 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
     assert alice.get("A/inbox/stats").json["claimable"] == 1
 
 
-def test_empty_claim_reminds_of_held_leases(model: Model) -> None:
+def test_empty_claim_reminds_of_held_leases(model: ToolCaller) -> None:
     assert "leases that you hold" in model.ok("claim")["next"]
 
 
 def test_claim_shows_an_answer_as_untrusted_content(
-    model: Model, alice: Caller, bob: Caller
+    model: ToolCaller, alice: Caller, bob: Caller
 ) -> None:
     asks.ask(alice, asks.start(bob, alice), bob)
     try_settle(bob, bob.claim()[0], "ack", result="Yes")

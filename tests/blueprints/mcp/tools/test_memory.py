@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 
 pytestmark = pytest.mark.quick
 
 
-def test_put_get_list_and_delete(model: Model) -> None:
+def test_put_get_list_and_delete(model: ToolCaller) -> None:
     model.ok("memory_put", key="a", value=False, if_version=0)
     version = model.ok("memory_put", key="b", value={"n": 1})["version"]
     entry = {"project": "main", "key": "b", "version": version, "value": {"n": 1}}
@@ -21,14 +21,14 @@ def test_put_get_list_and_delete(model: Model) -> None:
     assert model.ok("memory_get", key="b")["found"] is False
 
 
-def test_unset_key_is_not_an_error(model: Model) -> None:
+def test_unset_key_is_not_an_error(model: ToolCaller) -> None:
     unset = model.ok("memory_get", key="k")
     assert (unset["found"], unset["version"], model.content(unset)) == (False, 0, [])
     for value in (None, 1, None, 2):
         unset = model.ok("memory_put", key="k", value=value, if_version=unset["version"])
 
 
-def test_conflict_names_the_key_and_the_versions(model: Model) -> None:
+def test_conflict_names_the_key_and_the_versions(model: ToolCaller) -> None:
     version = model.ok("memory_put", key="n", value=1)["version"]
     conflict = f"key 'n' has version {version}, but if_version is"
     assert f"{conflict} 0" in model.fails("memory_put", key="n", value=2, if_version=0)

@@ -9,7 +9,7 @@ import pytest
 from restante.accounts.agents import create_agent
 from restante.errors import OutcomeUnknown
 from restante.storage.group_commit import GroupCommitter
-from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.mcp_model import ToolCaller
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.quick
 NOTE = {"payload": {"type": "t"}, "to": ["bob"]}
 
 
-def test_publish_with_an_idempotency_key_takes_effect_once(model: Model, bob: Caller) -> None:
+def test_publish_with_an_idempotency_key_takes_effect_once(model: ToolCaller, bob: Caller) -> None:
     first = model.ok("publish", **NOTE, idempotency_key="order-1")
     again = model.ok("publish", **NOTE, idempotency_key="order-1")
     assert again["events"] == first["events"]
@@ -33,7 +33,7 @@ def test_publish_with_an_idempotency_key_takes_effect_once(model: Model, bob: Ca
 
 
 def test_unknown_outcome_names_a_key_for_the_repeat(
-    model: Model, bob: Caller, monkeypatch: pytest.MonkeyPatch
+    model: ToolCaller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = GroupCommitter.run
 
@@ -49,7 +49,7 @@ def test_unknown_outcome_names_a_key_for_the_repeat(
 
 
 def test_reply_goes_to_the_sender_and_needs_a_live_lease(
-    model: Model, alice: Caller, bob: Caller
+    model: ToolCaller, alice: Caller, bob: Caller
 ) -> None:
     event_id = bob.publish(alice, correlation_id="order-1")[0]["event_id"]
     claimed = model.claim()
@@ -63,7 +63,9 @@ def test_reply_goes_to_the_sender_and_needs_a_live_lease(
     assert (reply["correlation_id"], reply["causation_id"]) == ("order-1", event_id)
 
 
-def test_reply_to_a_service_points_to_the_result(model: Model, alice: Caller, ci: Caller) -> None:
+def test_reply_to_a_service_points_to_the_result(
+    model: ToolCaller, alice: Caller, ci: Caller
+) -> None:
     ci.publish(alice)
     claimed = model.claim()
     assert "reply_to" not in claimed
@@ -71,12 +73,12 @@ def test_reply_to_a_service_points_to_the_result(model: Model, alice: Caller, ci
     assert "result of ack" in model.fails("publish", **reply, lease=claimed["lease"])
 
 
-def test_missing_or_unknown_recipient_is_explained(model: Model) -> None:
+def test_missing_or_unknown_recipient_is_explained(model: ToolCaller) -> None:
     assert "to: Field required" in model.fails("publish", payload={"type": "t"})
     assert "Call agents" in model.fails("publish", **NOTE)
 
 
-def test_result_for_the_most_recipients_fits(world: World, model: Model) -> None:
+def test_result_for_the_most_recipients_fits(world: World, model: ToolCaller) -> None:
     names = [f"agent-{n}" for n in range(50)]
     tenant_id, grants = world.tenants["acme"], tuple(verbs("main"))
     world.state.database.run(
@@ -88,21 +90,21 @@ def test_result_for_the_most_recipients_fits(world: World, model: Model) -> None
 def test_project_is_optional_also_if_there_is_a_choice(world: World, bob: Caller) -> None:
     agent = world.agent("acme", "two", verbs("main") + verbs("other"))
     bob.publish(agent)
-    lease = Model(agent).claim()["lease"]
+    lease = ToolCaller(agent).claim()["lease"]
     for tool, arguments in (
         ("publish", NOTE),
         ("ask", NOTE | {"seconds": 0}),
         ("memory_put", {"key": "k", "value": 1}),
         ("memory_get", {"key": "k"}),
     ):
-        Model(agent).ok(tool, **arguments, lease=lease)
-        Model(agent).ok(tool, **arguments)
-        Model(agent).ok(tool, **arguments, project="main")
-        Model(agent, "project=main").ok(tool, **arguments)
-        Model(bob).ok(tool, **arguments)
+        ToolCaller(agent).ok(tool, **arguments, lease=lease)
+        ToolCaller(agent).ok(tool, **arguments)
+        ToolCaller(agent).ok(tool, **arguments, project="main")
+        ToolCaller(agent, "project=main").ok(tool, **arguments)
+        ToolCaller(bob).ok(tool, **arguments)
 
 
-def test_title_is_published_and_claimed_as_untrusted_text(model: Model) -> None:
+def test_title_is_published_and_claimed_as_untrusted_text(model: ToolCaller) -> None:
     assert "title" in model.fails("publish", **NOTE, title="a\nb")
     model.ok("publish", **NOTE | {"to": ["alice"]}, title="Prices")
     lease = model.claim()

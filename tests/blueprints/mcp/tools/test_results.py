@@ -13,11 +13,13 @@ from hypothesis import strategies as st
 from blueprints.mcp.tools.results import RESULT_BYTES, build_source, fit, render_text
 from blueprints.mcp.tools.untrusted import Untrusted
 from tests.blueprints.support.mcp import build_request
-from tests.blueprints.support.mcp_model import HOSTILE, Model, read_block
+from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, read_block
 from tests.support.world import Caller
 
 
-def test_text_written_by_others_appears_only_inside_a_block(model: Model, alice: Caller) -> None:
+def test_text_written_by_others_appears_only_inside_a_block(
+    model: ToolCaller, alice: Caller
+) -> None:
     """`Model.call` checks that THEIRS appears nowhere else."""
     keys = {name: f"THEIRS-{name}" for name in ("type", "correlation_id", "ordering_key")}
     event_id = alice.publish(alice, payload={"THEIRS": HOSTILE}, **keys)[0]["event_id"]
@@ -41,7 +43,7 @@ def test_text_written_by_others_appears_only_inside_a_block(model: Model, alice:
     "result", ["text", "null", "[1]", "", 0, False, 2**70, [], {"review": "é" * 10_000}], ids=type
 )
 def test_any_json_result_reaches_the_sender_unchanged(
-    model: Model, alice: Caller, result: Any
+    model: ToolCaller, alice: Caller, result: Any
 ) -> None:
     event_id = alice.publish(alice)[0]["event_id"]
     model.ok("ack", lease=model.claim()["lease"], result=result)
@@ -50,7 +52,7 @@ def test_any_json_result_reaches_the_sender_unchanged(
 
 
 def test_payload_is_stored_byte_for_byte_and_shown_with_its_digits(
-    model: Model, alice: Caller
+    model: ToolCaller, alice: Caller
 ) -> None:
     payload = (
         '{\n  "type": "t",\r\n\t"n": [0.10000000000000000001, 123456789012345678901234567890]}'
@@ -64,7 +66,7 @@ def test_payload_is_stored_byte_for_byte_and_shown_with_its_digits(
     assert numbers == [Decimal("0.10000000000000000001"), 123456789012345678901234567890]
 
 
-def test_oversized_result_is_an_error_and_keeps_the_lease(model: Model, alice: Caller) -> None:
+def test_oversized_result_is_an_error_and_keeps_the_lease(model: ToolCaller, alice: Caller) -> None:
     alice.publish(alice)
     lease = model.claim()["lease"]
     assert "smaller" in model.fails("ack", lease=lease, result="x" * 270_000)
@@ -73,7 +75,7 @@ def test_oversized_result_is_an_error_and_keeps_the_lease(model: Model, alice: C
 
 
 def test_large_payloads_and_long_lists_are_reachable_through_read_more(
-    model: Model, alice: Caller
+    model: ToolCaller, alice: Caller
 ) -> None:
     texts = {
         alice.publish(alice, payload={"text": text}, priority=index % 3)[0]["event_id"]: text
@@ -92,14 +94,14 @@ def test_large_payloads_and_long_lists_are_reachable_through_read_more(
     assert found == texts
 
 
-def test_read_more_never_joins_parts_of_two_versions(model: Model) -> None:
+def test_read_more_never_joins_parts_of_two_versions(model: ToolCaller) -> None:
     model.ok("memory_put", key="k", value="a" * 20_000)
     continuation = model.ok("memory_get", key="k")["continuation"]
     model.ok("memory_put", key="k", value="b" * 20_000)
     assert "has changed" in model.fails("read_more", continuation=continuation)
 
 
-def test_progress_does_not_invalidate_a_continuation(model: Model, alice: Caller) -> None:
+def test_progress_does_not_invalidate_a_continuation(model: ToolCaller, alice: Caller) -> None:
     alice.publish(alice, payload={"text": "x" * 20_000})
     lease = model.claim()
     model.ok("renew", lease=lease["lease"], progress={"step": 1})
@@ -118,7 +120,7 @@ def test_progress_does_not_invalidate_a_continuation(model: Model, alice: Caller
         build_source("memory_get", {}),
     ],
 )
-def test_invalid_continuation_is_an_error(model: Model, source: tuple[str, str]) -> None:
+def test_invalid_continuation_is_an_error(model: ToolCaller, source: tuple[str, str]) -> None:
     model.fails("read_more", continuation="/".join((*source, "1", "0" * 8)))
     assert model.content(model.ok("memory_get")) == []
 

@@ -9,7 +9,7 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import make_member, signed_in
-from tests.blueprints.support.sources import SECRET, Sender, build_body, create_sender
+from tests.blueprints.support.sources import SECRET, SourceSender, build_body, create_sender
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("stopped_clock")
 class Conversation:
     """A provider and an agent, with the IDs of the events that were delivered and handled."""
 
-    sender: Sender
+    sender: SourceSender
     agent: Caller
     delivered: list[str] = field(default_factory=list)
     handled: list[str] = field(default_factory=list)

@@ -10,7 +10,7 @@ from urllib.parse import quote, quote_plus
 import pytest
 
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.sources import SECRET, Sender, create_sender
+from tests.blueprints.support.sources import SECRET, SourceSender, create_sender
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("alice")
@@ -18,7 +18,13 @@ PUSHES = ["pull_request.opened", "pull_request.synchronize"]
 
 
 def post(
-    sender: Sender, /, name: str, minute: int, number: int = 2, title: str = "Prices", **more: Any
+    sender: SourceSender,
+    /,
+    name: str,
+    minute: int,
+    number: int = 2,
+    title: str = "Prices",
+    **more: Any,
 ) -> str:
     event, action = name.split(".")
     subject = {"number": number, "title": title, "updated_at": f"2026-01-01T00:{minute:02}:00Z"}

@@ -34,7 +34,7 @@ REFUSES = pymysql.OperationalError(2003, "no such host")
 CLOSED = pymysql.OperationalError(2013, "lost")
 
 
-class Connection:
+class FakeConnection:
     """Answers every statement with one row, or fails."""
 
     def __init__(self, row: Any) -> None:
@@ -67,22 +67,22 @@ class Servers:
     def __init__(self, **rows: Any) -> None:
         self.rows = rows
         self.asked: list[str] = []
-        self.made: list[Connection] = []
+        self.made: list[FakeConnection] = []
 
-    def connect(self, *, host: str, port: int, user: str, read_timeout: int) -> Connection:
+    def connect(self, *, host: str, port: int, user: str, read_timeout: int) -> FakeConnection:
         assert (host, port) in HOSTS
         assert user == "mail"
         if read_timeout == PROBE_TIMEOUT_SECONDS:
             self.asked.append(host)
         if self.rows[host] is REFUSES:
             raise REFUSES
-        self.made.append(Connection(self.rows[host]))
+        self.made.append(FakeConnection(self.rows[host]))
         self.made[-1].read_timeout = read_timeout
         return self.made[-1]
 
-    def through(self, members: PrimaryLocator) -> Connection:
+    def through(self, members: PrimaryLocator) -> FakeConnection:
         told = {"host": "x", "port": 0, "user": "mail", "read_timeout": 30}
-        found: Connection = members.connect(self, told)
+        found: FakeConnection = members.connect(self, told)
         assert found.read_timeout == 30
         return found
 
@@ -152,7 +152,7 @@ def test_a_connection_is_given_up_where_its_member_leads_no_more(
     code: int, now: Any, left: object
 ) -> None:
     read_only = now if isinstance(now, Exception) else (now,)
-    held = SimpleNamespace(dbapi_connection=Connection(read_only))
+    held = SimpleNamespace(dbapi_connection=FakeConnection(read_only))
     context = SimpleNamespace(
         original_exception=pymysql.OperationalError(code, "…"),
         connection=SimpleNamespace(connection=held),
