@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from sqlalchemy import event, update
+from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -33,6 +33,7 @@ from restante.models.audit import AuditEntry
 from tests.restante.audit.chains import BY, TENANT, add_entries, load_entries
 from tests.support.audit import verify
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.statements import collect_statements
 from tests.support.factories import Tenant
 
 pytestmark = pytest.mark.quick
@@ -109,11 +110,9 @@ def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
         record(session, tenant.id, BY, Action.EVENT_REDRIVE)
         create_project(session, tenant.id, "later")
 
-    event.listen(database.engine, "before_cursor_execute", note)
-    try:
+    with collect_statements(database.engine) as sent:
         database.run(work)
-    finally:
-        event.remove(database.engine, "before_cursor_execute", note)
+    statements = [statement.upper() for statement in sent]
     first = next(i for i, text in enumerate(statements) if "AUDIT_CHAIN" in text)
     assert any("INTO RESTANTE_PROJECT" in text for text in statements[:first])
     touched = statements[first:]

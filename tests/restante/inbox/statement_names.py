@@ -6,10 +6,8 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from sqlalchemy import event
-
-from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.transaction import Database
+from tests.support.databases.statements import collect_statements
 
 TABLES = {
     *(
@@ -28,25 +26,14 @@ SUMMARY_QUERY = "summary"
 
 def record_statements(database: Database, call: Callable[[], Any]) -> list[str]:
     """Return the verb and table of each statement that the call sends."""
-    statements: list[str] = []
-
-    def hear(_connection: object, _cursor: object, sql: str, *_rest: object) -> None:
-        for statement in sql.split(SEPARATOR):
-            note(statement)
-
-    def note(statement: str) -> None:
-        words = re.sub(r"^SET STATEMENT \S+ FOR ", "", statement).replace("`", "").split()
-        if "restante_inbox.changed_at," in words and words[0] == "SELECT":
-            statements.append(SUMMARY_QUERY)
-            return
-        if words[0] == "BEGIN":  # SQLite sends BEGIN as an ordinary statement.
-            return
-        table = next((w for w in words if w in TABLES), "")
-        statements.append(f"{words[0]} {table}".strip())
-
-    event.listen(database.engine, "before_cursor_execute", hear)
-    try:
+    with collect_statements(database.engine) as statements:
         call()
-    finally:
-        event.remove(database.engine, "before_cursor_execute", hear)
-    return statements
+    return [_name_statement(statement) for statement in statements]
+
+
+def _name_statement(statement: str) -> str:
+    words = re.sub(r"^SET STATEMENT \S+ FOR ", "", statement).replace("`", "").split()
+    if "restante_inbox.changed_at," in words and words[0] == "SELECT":
+        return SUMMARY_QUERY
+    table = next((word for word in words if word in TABLES), "")
+    return f"{words[0]} {table}".strip()

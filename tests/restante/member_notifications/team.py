@@ -11,9 +11,9 @@ from restante.members.accounts import create_member
 from restante.models.members import Member, MemberChannel, Role
 from restante.models.types import not_null
 from restante.questions.answerers import set_answerers
+from restante.storage.transaction import Database
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from tests.restante.member_notifications.receiver import URL, NotificationReceiver
-from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import make_tenant, pass_time
 from tests.support.serving import SECRET_KEY
 
@@ -24,7 +24,7 @@ ONE_QUESTION, ONE_ALERT = "1 question is waiting", "1 new item needs attention"
 class Team:
     """A tenant with a worker, a question inbox, and a member who answers it and is notified."""
 
-    def __init__(self, database: TestDatabase) -> None:
+    def __init__(self, database: Database) -> None:
         self.database, self.receiver = database, NotificationReceiver()
         self.tenant = tenant = make_tenant(database)
         self.questions, self.worker = tenant.agent(), tenant.agent()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from sqlalchemy import event
 
 from restante.ids import new_id
 from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_inboxes
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.statements import collect_statements
 from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
@@ -65,17 +65,9 @@ def test_inboxes_are_swept_in_batches(
     other = tenant.agent()
     other.publish(project="q")
     pairs = {(new_id(), p) for _ in range(count)} | {(inbox.id, p), (other.id, q), (other.id, p)}
-    statements: list[str] = []
-
-    def note(_c: object, _cursor: object, statement: str, *_rest: object) -> None:
-        if "restante_agent_inbox" in statement:
-            statements.append(statement)
-
-    event.listen(database.engine, "before_cursor_execute", note)
-    try:
+    with collect_statements(database.engine) as sent:
         found = database.run(lambda session: sweep_inboxes(session, pairs))
-    finally:
-        event.remove(database.engine, "before_cursor_execute", note)
+    statements = [statement for statement in sent if "restante_agent_inbox" in statement]
     assert found == {
         (inbox.id, p): SweepResult(0, has_work=False),
         (other.id, q): SweepResult(1, has_work=True),

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -62,7 +62,7 @@ TYPICAL_BUDGET = 28
 
 
 @dataclass
-class Server:
+class SimulatedJobs:
     """The jobs of a server with default settings. The first worker runs the maintenance."""
 
     time: SimulatedTime
@@ -81,7 +81,7 @@ class Server:
 
 
 @pytest.fixture
-def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterator[Server]:
+def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterator[SimulatedJobs]:
     """Return a server that has become idle."""
     inbox.publish()
     inbox.ack(inbox.take_one())
@@ -103,7 +103,7 @@ def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterato
         server.statements[server.time.running] += 1
 
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
-        server = Server(SimulatedTime(patch, classes), [], Counter())
+        server = SimulatedJobs(SimulatedTime(patch, classes), [], Counter())
         patch.setattr(random, "uniform", lambda low, high: (low + high) / 2)
         patch.setattr(base, "_get_phase", lambda: 0.0)
         patch.setattr(clock, "datetime", Mock(wraps=datetime, now=read_time))
@@ -131,7 +131,7 @@ def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterato
 
 @pytest.fixture(params=[0, 1], ids=["no_stream", "one_stream"])
 def stream_count(
-    server: Server,
+    server: SimulatedJobs,
     inbox: AgentInbox,
     subscribe: Callable[[AgentInbox], Stream],
     request: pytest.FixtureRequest,
@@ -148,7 +148,7 @@ def stream_count(
 
 
 @dataclass
-class Installation:
+class TypicalTenant:
     """A tenant with a notified member, a schedule, a source and a webhook."""
 
     team: Team
@@ -157,10 +157,10 @@ class Installation:
 
 
 @pytest.fixture
-def typical(server: Server) -> Installation:
+def typical(server: SimulatedJobs) -> TypicalTenant:
     """Add the features that most installations use, and let the server become idle again."""
     worker = server.workers[0]
-    team, hooks = Team(cast("TestDatabase", worker.database)), Hooks(worker.database)
+    team, hooks = Team(worker.database), Hooks(worker.database)
     hooked = team.tenant.agent(verbs=VERBS)
     hooks.active(hooked, mode=CallbackMode.NOTIFY)
     hooks.receiver.answering = lambda _: http(b"")
@@ -174,10 +174,10 @@ def typical(server: Server) -> Installation:
     team.notifier.depths = server.get_job("member_notifications")._notifier.depths
     server.get_job("member_notifications")._notifier = team.notifier
     server.time.run(SETTLE_SECONDS)
-    return Installation(team, hooks, hooked)
+    return TypicalTenant(team, hooks, hooked)
 
 
-def check_budget(server: Server, stream_count: int) -> None:
+def check_budget(server: SimulatedJobs, stream_count: int) -> None:
     worker = server.workers[-1]
     server.statements.clear()
     server.time.wakeups.clear()
@@ -188,26 +188,26 @@ def check_budget(server: Server, stream_count: int) -> None:
     assert server.time.wakeups.total() <= wakeups, server.time.wakeups
 
 
-def test_idle_minute_stays_within_its_budget(server: Server, stream_count: int) -> None:
+def test_idle_minute_stays_within_its_budget(server: SimulatedJobs, stream_count: int) -> None:
     check_budget(server, stream_count)
 
 
 @pytest.mark.servers_only
 def test_idle_minute_of_two_workers_stays_within_its_budget(
-    server: Server, stream_count: int
+    server: SimulatedJobs, stream_count: int
 ) -> None:
     check_budget(server, stream_count)
 
 
 @pytest.mark.servers_only
 @pytest.mark.usefixtures("typical")
-def test_typical_installation_stays_within_its_budget(server: Server) -> None:
+def test_typical_installation_stays_within_its_budget(server: SimulatedJobs) -> None:
     server.statements.clear()
     server.time.run(60)
     assert server.statements.total() / 60 <= TYPICAL_BUDGET, server.statements
 
 
-def count_sqlite_work(server: Server, inbox: AgentInbox, events: int) -> Counter[str]:
+def count_sqlite_work(server: SimulatedJobs, inbox: AgentInbox, events: int) -> Counter[str]:
     """Return the statements and SQLite instructions of the jobs in three minutes."""
     work, engine = Counter[str](), server.workers[0].database.engine
 
@@ -230,8 +230,8 @@ def count_sqlite_work(server: Server, inbox: AgentInbox, events: int) -> Counter
 @pytest.mark.parametrize("events", [0, 18])
 @pytest.mark.sqlite_only  # Only SQLite counts its instructions.
 def test_work_does_not_grow_with_inboxes_or_stored_events(
-    server: Server,
-    typical: Installation,
+    server: SimulatedJobs,
+    typical: TypicalTenant,
     inbox: AgentInbox,
     events: int,
     monkeypatch: pytest.MonkeyPatch,
@@ -252,7 +252,9 @@ def test_work_does_not_grow_with_inboxes_or_stored_events(
     assert large["instructions"] <= small["instructions"] * 1.03
 
 
-def test_webhook_is_notified_and_reminded_in_time(server: Server, typical: Installation) -> None:
+def test_webhook_is_notified_and_reminded_in_time(
+    server: SimulatedJobs, typical: TypicalTenant
+) -> None:
     requests = typical.hooks.receiver.requests
     typical.hooked.publish()
     assert server.time.run(1, lambda: len(requests) == 1)
@@ -260,7 +262,7 @@ def test_webhook_is_notified_and_reminded_in_time(server: Server, typical: Insta
 
 
 def test_webhook_is_taken_over_when_the_lease_of_another_host_ends(
-    server: Server, typical: Installation
+    server: SimulatedJobs, typical: TypicalTenant
 ) -> None:
     typical.hooked.publish()
     assert typical.hooks.relay().acquire_leases(Capacity()).leases
@@ -268,14 +270,16 @@ def test_webhook_is_taken_over_when_the_lease_of_another_host_ends(
     assert server.time.run(2, lambda: typical.hooks.receiver.requests)
 
 
-def test_member_is_notified_and_reminded_in_time(server: Server, typical: Installation) -> None:
+def test_member_is_notified_and_reminded_in_time(
+    server: SimulatedJobs, typical: TypicalTenant
+) -> None:
     typical.team.questions.publish(expires_in_seconds=140)
     assert server.time.run(16, lambda: len(typical.team.receiver.titles) == 1)
     assert server.time.run(115, lambda: len(typical.team.receiver.titles) == 2)
 
 
 def test_alert_that_appears_without_a_change_is_sent_within_75_seconds(
-    server: Server, typical: Installation, monkeypatch: pytest.MonkeyPatch
+    server: SimulatedJobs, typical: TypicalTenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(notifier, "list_alert_items", load := Mock(return_value=[]))
     assert server.time.run(70, lambda: load.called)
@@ -294,7 +298,7 @@ def test_retention_does_not_pause_while_rows_are_left(
 
 
 def test_events_do_not_make_retention_or_the_sampler_run_sooner(
-    server: Server, inbox: AgentInbox
+    server: SimulatedJobs, inbox: AgentInbox
 ) -> None:
     assert server.runs("sample", within=60)
     server.time.run(1)
@@ -304,7 +308,9 @@ def test_events_do_not_make_retention_or_the_sampler_run_sooner(
     assert not server.statements["restante-retention"]
 
 
-def test_delayed_event_is_delivered_within_a_second(server: Server, inbox: AgentInbox) -> None:
+def test_delayed_event_is_delivered_within_a_second(
+    server: SimulatedJobs, inbox: AgentInbox
+) -> None:
     with server.workers[0].hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id]) as waiting:
         inbox.on(server.workers[0].database).publish(delay_seconds=5.1)
         assert not server.time.run(5, lambda: waiting.head)
@@ -312,7 +318,7 @@ def test_delayed_event_is_delivered_within_a_second(server: Server, inbox: Agent
 
 
 def test_first_subscriber_gets_only_new_events_from_other_hosts(
-    server: Server, inbox: AgentInbox
+    server: SimulatedJobs, inbox: AgentInbox
 ) -> None:
     inbox.publish()
     with server.workers[-1].hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id]) as waiting:
@@ -322,14 +328,16 @@ def test_first_subscriber_gets_only_new_events_from_other_hosts(
         assert server.time.run(0.25, waiting.consume)
 
 
-def test_buffer_is_written_even_if_it_holds_a_row_back(server: Server, inbox: AgentInbox) -> None:
+def test_buffer_is_written_even_if_it_holds_a_row_back(
+    server: SimulatedJobs, inbox: AgentInbox
+) -> None:
     for seconds in (1, 11):
         server.workers[-1].state.presence.record(inbox.id)
         assert server.runs("presence", within=seconds)
 
 
 @pytest.mark.servers_only
-def test_idle_workers_keep_checking_for_lost_commits(server: Server) -> None:
+def test_idle_workers_keep_checking_for_lost_commits(server: SimulatedJobs) -> None:
     server.time.wakeups.clear()
     server.statements.clear()
     server.time.run(10)
