@@ -380,7 +380,7 @@ def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[.
 
     yield begin
     for server in started:
-        server.process.kill_group()
+        server.kill()
 
 
 @pytest.fixture

@@ -1,5 +1,8 @@
 """Factories that create tenants, agents and events in a real database.
 
+Tests of the engine use `make_tenant`, which only inserts rows. Tests of the API and of real servers
+use `enroll_tenant`, whose clients have secrets, default projects and audit entries.
+
 Each helper call runs in its own transaction. Tests advance time with `pass_time` and never sleep.
 """
 
@@ -8,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from secrets import token_hex
 from typing import Any, TypeVar
 
 import orjson
@@ -16,9 +20,13 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.admin import AdminCaller
-from restante.accounts.enrollment import add_client_secret
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import EnrolledClient, add_client_secret
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.ids import Prefix, decode_id, new_id
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.publication import Publication, Published
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
@@ -73,6 +81,41 @@ class Event:
         return cls(
             decode_id(Prefix.EVENT, body["event_id"]) or b"", body.get("claim_generation", 0), body
         )
+
+
+@dataclass(frozen=True)
+class EnrolledTenant:
+    """A tenant whose clients are created as the commands create them. Default names are unique."""
+
+    database: Database
+    id: bytes
+
+    @property
+    def public_id(self) -> str:
+        return encode_id(Prefix.TENANT, self.id)
+
+    def agent(self, *grants: str, name: str = "") -> EnrolledClient:
+        name = name or f"agent-{token_hex(6)}"
+        return self.database.run(lambda s: create_agent(s, self.id, name=name, grants=grants))
+
+    def service(self, *scopes: str, name: str = "") -> EnrolledClient:
+        name = name or f"service-{token_hex(6)}"
+        return self.database.run(lambda s: create_service(s, self.id, name=name, scopes=scopes))
+
+
+def enroll_tenant(
+    database: Database, *slugs: str, name: str = "", require_signatures: bool = False
+) -> EnrolledTenant:
+    """Create a tenant with the given projects, as the commands do. The default name is unique."""
+    name = name or f"tenant-{token_hex(6)}"
+
+    def work(session: Session) -> bytes:
+        tenant = create_tenant(session, name, require_signatures=require_signatures)
+        for slug in slugs:
+            create_project(session, tenant.id, slug)
+        return tenant.id
+
+    return EnrolledTenant(database, database.run(work))
 
 
 @dataclass

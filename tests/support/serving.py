@@ -14,16 +14,19 @@ import subprocess
 import sys
 import tempfile
 import urllib.request
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import psutil
 
 from restante.storage.clock import process_now
+from restante.storage.engine import make_engine
+from restante.storage.transaction import Database
 from tests.support import forked
+from tests.support.http_client import HttpClient
 from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
@@ -32,6 +35,10 @@ from tests.support.waiting import wait_until
 RESTANTE = Path(sys.executable).with_name("restante")
 SECRET_KEY = "a-secret-key-for-tests-that-is-long-enough"
 READY_SECONDS = 60.0
+
+
+Serve = Callable[..., "LiveServer"]
+"""The type of the fixture `serve`."""
 
 
 @cache
@@ -140,7 +147,10 @@ class RestanteProcess(Process):
 
 
 class LiveServer:
-    """A `restante serve` with its workers, on a free loopback port."""
+    """A `restante serve` with its workers, on a free loopback port.
+
+    A `with` block waits until the server is ready, and kills it at the end.
+    """
 
     def __init__(
         self,
@@ -152,7 +162,7 @@ class LiveServer:
         settings: Mapping[str, str] | None = None,
         demo: bool = False,
     ) -> None:
-        """Start the server. The caller must then call `wait_until_ready`."""
+        """Start the server, without waiting until it is ready."""
         self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.workers = workers
@@ -160,14 +170,61 @@ class LiveServer:
         self.settings = {"RESTANTE_PUBLIC_URL": self.url, **(settings or {})}
         self.database_url = database_url
         self.log = log
+        self.client = HttpClient(self.url)
         self.process = self._start()
+
+    @classmethod
+    def in_folder(
+        cls,
+        folder: Path,
+        database_url: str | None = None,
+        *,
+        workers: int = 1,
+        port: int | None = None,
+        settings: Mapping[str, str] | None = None,
+    ) -> Self:
+        """Start a server that keeps its log and its instance in a folder.
+
+        The database must be migrated. The default is a new SQLite file in that folder. On SQLite,
+        the server always has one worker.
+        """
+        url = database_url or f"sqlite:///{folder}/restante.db"
+        copy_sqlite_template(url)
+        return cls(
+            url,
+            log=folder / "serve.log",
+            workers=1 if url.startswith("sqlite") else workers,
+            port=port,
+            settings={"RESTANTE_INSTANCE": str(folder / "instance"), **(settings or {})},
+        )
+
+    def __enter__(self) -> Self:
+        try:
+            self.wait_until_ready()
+        except BaseException:
+            self.kill()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
     def _start(self) -> Process:
         options = ["--host", "127.0.0.1", "--port", str(self.port), "--workers", str(self.workers)]
         options += ["--demo"] if self.demo else []
-        return RestanteProcess(
-            ["serve", *options], log=self.log, env=environment(self.database_url, self.settings)
-        )
+        return self._launch(["serve", *options], environment(self.database_url, self.settings))
+
+    def _launch(self, words: list[str], env: Mapping[str, str]) -> Process:
+        return RestanteProcess(words, log=self.log, env=env)
+
+    @cached_property
+    def database(self) -> Database:
+        """The server's database, for direct access. Its connections close when the server ends."""
+        return Database(make_engine(self.database_url, busy_seconds=30))
+
+    def _close_database(self) -> None:
+        if "database" in vars(self):
+            self.database.engine.dispose()
 
     @property
     def command(self) -> RestanteCommand:
@@ -212,10 +269,12 @@ class LiveServer:
 
     def stop(self, *, timeout_seconds: float = 60.0) -> int:
         """SIGTERM: drain, then end. Return the exit code."""
+        self._close_database()
         return self.process.stop(timeout_seconds=timeout_seconds)
 
     def kill(self) -> None:
         """SIGKILL to master and workers at once."""
+        self._close_database()
         self.process.kill_group()
 
     def restart(self) -> None:
@@ -228,9 +287,5 @@ class LiveServer:
 class UnforkedServer(LiveServer):
     """A server in a new interpreter, for tests in which the environment affects imports."""
 
-    def _start(self) -> Process:
-        where = ["--host", "127.0.0.1", "--port", str(self.port)]
-        argv: list[str | Path] = [RESTANTE, "serve", *where, "--workers", str(self.workers)]
-        argv += ["--demo"] if self.demo else []
-        env = environment(self.database_url, self.settings)
-        return Process(argv, log=self.log, env=env, cwd=ROOT)
+    def _launch(self, words: list[str], env: Mapping[str, str]) -> Process:
+        return Process([RESTANTE, *words], log=self.log, env=env, cwd=ROOT)

@@ -1,29 +1,25 @@
-"""An in-process application, and clients that call its API as agents or services."""
+"""An in-process application, and callers that use its API or that of a real server."""
 
 from __future__ import annotations
 
 import uuid
-from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
-from typing import Any
+from typing import Any, Self
 
 from flask import Flask
 from flask.testing import FlaskClient
-from werkzeug.test import TestResponse
+from werkzeug.test import Client, TestResponse
 
-from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.projects import create_project
-from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant
 from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
 from tests.support.databases.per_worker import release_engine
+from tests.support.factories import EnrolledTenant, enroll_tenant, pass_time
+from tests.support.http_client import basic, bearer
 from tests.support.serving import SECRET_KEY
 from tests.support.tickets import forbid_leaked_tickets
 from tests.support.warm import create_app_with_shared_routes, share_what_is_compiled
@@ -40,17 +36,40 @@ def verbs(project: str, *names: str) -> list[str]:
 
 @dataclass
 class Caller:
-    """An authenticated client. `A/` in a path expands to the caller's own agent path."""
+    """An agent or a service. `A/` in a path expands to the caller's own agent path.
 
-    client: FlaskClient
+    `client` is `World.client` for requests in this process, or `LiveServer.client` for real HTTP.
+    """
+
+    client: Client
     id: str
     secret: str
     token: str = ""
 
+    @property
+    def basic(self) -> dict[str, str]:
+        """The header that authenticates the caller at the OAuth endpoints."""
+        return basic(self.id, self.secret)
+
+    def request_token(self, scope: str | None = None, **form: str) -> TestResponse:
+        """Request a token with the client secret, and return the response."""
+        form.setdefault("grant_type", "client_credentials")
+        if scope is not None:
+            form["scope"] = scope
+        return self.client.post("/oauth/token", data=form, headers=self.basic)
+
+    def signed_in(self, scope: str | None = None) -> Self:
+        """Return a copy with a new token for the space-separated scopes, or the default ones."""
+        return replace(self, token=_read_json(self.request_token(scope), 200)["access_token"])
+
     def call(self, method: str, path: str, **given: Any) -> TestResponse:
-        """Send a request. Keyword arguments go to the Flask test client."""
-        headers = {"Authorization": f"Bearer {self.token}", **given.pop("headers", {})}
+        """Send a request. Keyword arguments go to the test client."""
+        headers = {**bearer(self.token), **given.pop("headers", {})}
         return self.client.open(self.address(path), method=method, headers=headers, **given)
+
+    def call_json(self, method: str, path: str, /, **body: Any) -> Any:
+        """Send a request with these JSON fields, assert success and return the response's JSON."""
+        return _read_json(self.call(method, path, json=body or None), *range(200, 300))
 
     def address(self, path: str) -> str:
         if path.startswith("A/"):
@@ -68,8 +87,7 @@ class Caller:
     def claim(self, **asked: Any) -> list[dict[str, Any]]:
         """Claim events, assert success and return them."""
         answer = self.post("A/inbox/claim", asked)
-        assert answer.status_code == 200, answer.text
-        events: list[dict[str, Any]] = answer.json["events"]
+        events: list[dict[str, Any]] = _read_json(answer, 200)["events"]
         return events
 
     def publish(self, *recipients: Caller, **said: Any) -> list[dict[str, Any]]:
@@ -82,9 +100,15 @@ class Caller:
             **said,
         }
         answer = self.post("events", body)
-        assert answer.status_code == 201, answer.text
-        events: list[dict[str, Any]] = answer.json["events"]
+        events: list[dict[str, Any]] = _read_json(answer, 201)["events"]
         return events
+
+
+def _read_json(response: TestResponse, *expected: int) -> Any:
+    assert response.status_code in expected, (
+        f"{response.request.method} {response.request.path}: {response.status} {response.text}"
+    )
+    return response.json
 
 
 @dataclass
@@ -101,32 +125,23 @@ class World:
         found: extensions.AppState = self.app.extensions["restante"]
         return found
 
-    def tenant(self, name: str, *projects: str) -> bytes:
+    def tenant(self, name: str, *projects: str, require_signatures: bool = False) -> bytes:
         """Create a tenant with projects and return its id."""
-
-        def make(session: Any) -> bytes:
-            made = create_tenant(session, name, require_signatures=False)
-            for slug in projects:
-                create_project(session, made.id, slug)
-            return made.id
-
-        self.tenants[name] = self.state.database.run(make)
+        self.tenants[name] = enroll_tenant(
+            self.state.database, *projects, name=name, require_signatures=require_signatures
+        ).id
         return self.tenants[name]
 
     def agent(
         self, tenant: str, name: str, grants: list[str], *, scopes: list[str] | None = None
     ) -> Caller:
         """Create an agent whose token has `scopes`, or all its grants by default."""
-        made = self.state.database.run(
-            lambda s: create_agent(s, self.tenants[tenant], name=name, grants=tuple(grants))
-        )
+        made = EnrolledTenant(self.state.database, self.tenants[tenant]).agent(*grants, name=name)
         return self.caller(Prefix.AGENT, made, grants if scopes is None else scopes)
 
     def service(self, tenant: str, name: str, scopes: list[str]) -> Caller:
         """A service with a token that has all its scopes."""
-        made = self.state.database.run(
-            lambda s: create_service(s, self.tenants[tenant], name=name, scopes=tuple(scopes))
-        )
+        made = EnrolledTenant(self.state.database, self.tenants[tenant]).service(*scopes, name=name)
         return self.caller(Prefix.SERVICE, made, scopes)
 
     def caller(self, prefix: Prefix, made: EnrolledClient, scopes: list[str]) -> Caller:
@@ -142,19 +157,11 @@ class World:
 
     def token(self, caller: Caller, scopes: list[str]) -> str:
         """Request a new token with these scopes."""
-        secret = b64encode(f"{caller.id}:{caller.secret}".encode()).decode()
-        answer = self.client.post(
-            "/oauth/token",
-            data={"grant_type": "client_credentials", "scope": " ".join(scopes)},
-            headers={"Authorization": f"Basic {secret}"},
-        )
-        assert answer.status_code == 200, answer.text
-        token: str = answer.json["access_token"]
-        return token
+        return replace(caller, client=self.client).signed_in(" ".join(scopes)).token
 
     def pass_time(self, seconds: float) -> None:
         """Advance the database clock, and renew tokens that may have expired."""
-        self.state.database.clock_offset += timedelta(seconds=seconds)
+        pass_time(self.state.database, seconds)
         if seconds > LIFETIME_SECONDS / 2:
             for caller, scopes in self.signed_in:
                 caller.token = self.token(caller, scopes)
@@ -163,7 +170,7 @@ class World:
 @contextmanager
 def open_world(url: str, settings: dict[str, object], *, populate: bool = True) -> Iterator[World]:
     """Create the application on an existing schema, with tenant acme and projects main and other."""
-    values = {"database_url": url, "secret_key": SECRET_KEY, **settings}
+    values: dict[str, Any] = {"database_url": url, "secret_key": SECRET_KEY, **settings}
     app = create_app_with_shared_routes(Settings(**values))
     forbid_leaked_tickets(app)
     one = World(app, app.test_client())
