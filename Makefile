@@ -52,7 +52,7 @@ venv-runtime:
 
 # macOS has fewer system calls than Linux, so one mypy run covers both.
 .PHONY: lint
-lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and import-linter
+lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and the import rules
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/djlint templates --check --lint
@@ -61,6 +61,7 @@ lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and import-linter
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 sdk/python/restante_agent
 	$(BIN)/deptry .
 	$(BIN)/lint-imports --no-logo
+	$(BIN)/python -m tests.architecture.check_test_imports
 
 .PHONY: format
 format: venv ## Format the code and templates, and apply safe lint fixes

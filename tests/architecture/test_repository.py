@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
+import pytest
+
+from tests.architecture.check_test_imports import list_test_imports
 from tests.architecture.sources import calls, files, name, tree
 
 TEXT = tuple(
@@ -43,7 +47,7 @@ def test_tests_do_not_sleep() -> None:
     wrong = [
         f"{name(path)}:{line} {called}"
         for path in files(".py", "tests")
-        if path.name.startswith(("test_", "conftest")) or path.parent.name == "support"
+        if path.name.startswith(("test_", "conftest")) or "/support/" in name(path)
         if name(path) != waiting and "sleep" in path.read_text()
         for called, line in calls(tree(path))
         if called in ("time.sleep", "sleep", "gevent.sleep", "asyncio.sleep")
@@ -64,3 +68,19 @@ def test_every_skip_gives_a_reason() -> None:
             and "reason=" not in "".join(text.splitlines()[line - 1 : line + 4])
         ]
     assert not wrong
+
+
+@pytest.mark.parametrize(
+    ("source", "lines"),
+    [
+        ("from tests.a.test_b import helper", [1]),
+        ("from tests.a import (\n    helpers,\n    test_b,\n)", [1]),
+        ("def test_a():\n    import tests.conftest", [2]),
+        ("from werkzeug.test import Client  # as in test_b.py", []),
+        ("from tests.a import latest_entry", []),
+    ],
+)
+def test_lint_finds_imports_of_test_modules(tmp_path: Path, source: str, lines: list[int]) -> None:
+    path = tmp_path / "module.py"
+    path.write_text(source)
+    assert list_test_imports(path) == lines
