@@ -18,11 +18,12 @@ from restante.operations import epochs
 from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.mysql.lost_commits import LostCommitDetector
 from tests.blueprints.support import hot_requests
-from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder
+from tests.blueprints.support.hot_requests import PreparedRequest, Workload, finish
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.paths import ROOT
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
-from tests.support.world import World, open_world
+from tests.support.world import World
 
 pytestmark = pytest.mark.servers_only
 PAGE = ROOT / "docs/explanation/performance.md"
@@ -30,7 +31,7 @@ WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
 LONG_POLL = "Long poll, after an event arrives"
-CALLS: dict[str, Callable[[RequestBuilder], Request]] = {
+CALLS: dict[str, Callable[[Workload], PreparedRequest]] = {
     "Publish": hot_requests.publish,
     "Publish with an `Idempotency-Key` header": hot_requests.publish_with_key,
     "Claim": hot_requests.claim,
@@ -78,18 +79,17 @@ class QueryCounter:
 
 
 @pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as world:
-        state = world.state
-        state.database.run(epochs.current)
-        state.database.detect_lost_commits(LostCommitDetector())  # As in every server process.
+def settings() -> dict[str, object]:
+    return hot_requests.SETTINGS
 
-        def frozen_clock() -> float:
-            """Stop the clock, so that cache entries do not expire."""
-            return 1000.0
 
-        state.presence_cache._clock = frozen_clock
-        yield world
+@pytest.fixture
+def workload(world: World, database: TestDatabase) -> Workload:
+    state = world.state
+    state.database.run(epochs.current)
+    state.database.detect_lost_commits(LostCommitDetector())  # As in every server process.
+    state.presence_cache._clock = FakeClock()  # Its entries must not expire.
+    return Workload(world)
 
 
 @pytest.fixture
@@ -114,30 +114,6 @@ def _counted(original: Callable[..., Any], counter: QueryCounter) -> Callable[..
     return wrapper
 
 
-@pytest.fixture
-def setup(world: World) -> RequestBuilder:
-    return _create_builder(world)
-
-
-def _create_builder(world: World) -> RequestBuilder:
-    (account,) = world.state.database.run(lambda session: hot_requests.create_accounts(session, 1))
-    authority = world.state.settings.public_url.partition("://")[2]
-    return RequestBuilder(lambda request: _send(world, request), account, authority=authority)
-
-
-def _send(world: World, request: Request) -> Answer:
-    response = world.app.test_client().open(
-        request.path,
-        method=request.method,
-        data=request.body,
-        headers=dict(request.headers),
-        base_url=world.state.settings.public_url,
-    )
-    body = b"" if response.mimetype == "text/event-stream" else response.data
-    response.close()
-    return Answer(response.status_code, body)
-
-
 def _documented_costs() -> dict[str, tuple[int, int]]:
     """Return the documented (statements, round trips) for each request."""
     section = PAGE.read_text().partition("## Database load per request")[2]
@@ -147,23 +123,23 @@ def _documented_costs() -> dict[str, tuple[int, int]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_request_cost_matches_the_documentation(
-    setup: RequestBuilder, counter: QueryCounter, name: str
+    workload: Workload, counter: QueryCounter, name: str
 ) -> None:
     for _ in range(WARMUP_REQUESTS):
-        setup.done(CALLS[name](setup))
-    request = CALLS[name](setup)
+        finish(CALLS[name](workload)())
+    request = CALLS[name](workload)
     cost = counter.start()
-    setup.done(request)
+    finish(request())
     assert (cost.statements, cost.trips) == _documented_costs()[name]
 
 
 def test_long_poll_cost_matches_the_documentation(
-    setup: RequestBuilder, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
+    workload: Workload, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Count only the work after the notification, by subtracting the cost of an empty read."""
     waits, wait = threading.Event(), Subscription.wait
-    setup.claim()
-    cursor = setup.done(setup.as_agent("GET", "A/inbox?limit=100")).json["next_cursor"]
+    workload.claim()
+    cursor = finish(workload.agent.get("A/inbox?limit=100"))["next_cursor"]
     path = f"A/inbox?after_cursor={cursor}"
 
     def waiting(bell: Subscription, seconds: float | None = None) -> None:
@@ -172,7 +148,7 @@ def test_long_poll_cost_matches_the_documentation(
 
     def measure(path: str) -> RequestCost:
         cost = counter.start()
-        setup.done(setup.as_agent("GET", path))
+        finish(workload.agent.get(path))
         counter.stop()
         return cost
 
@@ -181,7 +157,7 @@ def test_long_poll_cost_matches_the_documentation(
     with ThreadPoolExecutor(1) as pool:
         poll = pool.submit(measure, f"{path}&wait_seconds=20")
         wait_until(lambda: poll.done() or waits.is_set(), "the poll to wait")
-        setup.publish()
+        workload.publish()
         total = poll.result(timeout=PATIENCE_SECONDS)
     extra = total.statements - before.statements, total.trips - before.trips
     assert extra == _documented_costs()[LONG_POLL]

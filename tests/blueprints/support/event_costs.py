@@ -18,29 +18,25 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import nullcontext
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 import time_machine
 from sqlalchemy.engine.default import DefaultDialect
-from werkzeug.test import create_environ
 
-from app import create_app
 from restante.notifications.hub import Deduplicator
 from restante.operations import epochs
 from restante.storage import sqlite_statements
 from restante.storage.mysql.lost_commits import LostCommitDetector
-from restante_server.config import Settings
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.runtime import make_maintenance_jobs, make_process_jobs
-from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder, create_accounts
+from tests.blueprints.support.hot_requests import SETTINGS, Workload, build_acks, finish
 from tests.support.databases.statements import collect_statements
 from tests.support.paths import ROOT
+from tests.support.world import World, open_world
 
-T = TypeVar("T")
 Work = dict[str, Counter[str]]
 """The `requests`, `transactions` and `statements`, each counted by name."""
 
@@ -73,53 +69,25 @@ def measure_costs(database_url: str, folder: Path) -> dict[str, Work]:
 
 def write_costs(database_url: str, folder: str) -> None:
     """Run the scenarios in this process, and save their work in `folder`."""
-    with time_machine.travel(datetime(2030, 1, 1, tzinfo=UTC), tick=False) as clock:
-        server = _Server(database_url, Path(folder), clock.shift)
+    with (
+        time_machine.travel(datetime(2030, 1, 1, tzinfo=UTC), tick=False) as clock,
+        open_world(database_url, {**SETTINGS, "instance": folder}, populate=False) as world,
+    ):
+        meter = _CostMeter(world, clock.shift)
         costs = {}
         for size in (1, 1, 1, 100, 100):  # The earlier runs of each size fill the caches.
-            costs |= _measure_requests(server, size)
+            costs |= meter.measure_requests(size)
         for size, batches in ((1, 1), (1, 1), (100, 10)):
-            costs[f"jobs for {size * batches}"] = _measure_jobs(server, size, batches)
+            costs[f"jobs for {size * batches}"] = meter.measure_jobs(size, batches)
     Path(folder, "costs.json").write_text(json.dumps(costs))
 
 
-def _measure_requests(server: _Server, size: int) -> dict[str, Work]:
-    publish = server.measure(lambda: server.builder.publish(size))
-    separate = server.measure(lambda: server.ack(server.claim(size)))
-    server.builder.publish(2 * size)
-    first, second = server.claim(size), list[Any]()
-    combined = server.measure(lambda: second.extend(server.claim(size, ack=first)))
-    server.ack(second)
-    return {
-        f"publish {size}": publish,
-        f"claim, then ack {size}": separate,
-        f"ack with claim {size}": combined,
-    }
+class _CostMeter:
+    """Counts the work of an application and its jobs, for an agent that signs its requests."""
 
-
-def _measure_jobs(server: _Server, size: int, batches: int) -> Work:
-    """Count a pass over pending events and a pass over completed ones, less two idle passes."""
-    server.run_jobs()
-    idle = server.measure(server.run_jobs)
-    for _ in range(batches):
-        server.builder.publish(size)
-    pending = server.measure(server.run_jobs)
-    for _ in range(batches):
-        server.ack(server.claim(size))
-    completed = server.measure(server.run_jobs)
-    return {name: pending[name] + completed[name] - idle[name] - idle[name] for name in pending}
-
-
-class _Server:
-    """The application and its jobs, with a producer and an agent that signs its requests."""
-
-    def __init__(self, url: str, folder: Path, shift_clock: Callable[[float], None]) -> None:
-        values: dict[str, Any] = {"database_url": url, "secret_key": secrets.token_hex(32)}
-        self._settings = Settings(**values, instance=folder)
-        self._app, self._shift_clock = create_app(self._settings), shift_clock
-        state = self._app.extensions["restante"]
-        database = self._database = state.database
-        self._work: Work | None = None
+    def __init__(self, world: World, shift_clock: Callable[[float], None]) -> None:
+        state, database = world.state, world.state.database
+        self._engine, self._shift_clock = database.engine, shift_clock
         self._pass_time(0)
         database.run(epochs.current)
         database.detect_lost_commits(LostCommitDetector())
@@ -127,83 +95,74 @@ class _Server:
         jobs = [poll, *make_process_jobs(database, state), *make_maintenance_jobs(database)]
         # The passes of "stats" differ from each other, whatever the traffic.
         self._jobs = JobGroup([job for job in jobs if job.name != "stats"])
-        (account,) = database.run(partial(create_accounts, count=1))
-        authority = self._settings.public_url.partition("://")[2]
-        self.builder = RequestBuilder(self._send, account, authority=authority)
+        world.tenant("acme", "main")
+        self._workload = Workload(world)
 
-    def claim(self, size: int, **fields: Any) -> list[Any]:
+    def measure_requests(self, size: int) -> dict[str, Work]:
+        publish = self._measure(lambda: self._workload.publish(size))
+        separate = self._measure(lambda: self._ack(self._claim(size)))
+        self._workload.publish(2 * size)
+        first, second = self._claim(size), list[Any]()
+        combined = self._measure(lambda: second.extend(self._claim(size, ack=first)))
+        self._ack(second)
+        return {
+            f"publish {size}": publish,
+            f"claim, then ack {size}": separate,
+            f"ack with claim {size}": combined,
+        }
+
+    def measure_jobs(self, size: int, batches: int) -> Work:
+        """Count a pass over pending events and a pass over completed ones, less two idle passes."""
+        self._run_jobs()
+        idle = self._run_jobs()
+        for _ in range(batches):
+            self._workload.publish(size)
+        pending = self._run_jobs()
+        for _ in range(batches):
+            self._ack(self._claim(size))
+        completed = self._run_jobs()
+        return {name: pending[name] + completed[name] - idle[name] - idle[name] for name in pending}
+
+    def _claim(self, size: int, **fields: Any) -> list[Any]:
         body = {"limit": size, "claim_id": secrets.token_hex(16), **fields}
-        events = self.builder.done(self.builder.signed("POST", "A/inbox/claim", body)).json[
-            "events"
-        ]
+        events = finish(self._workload.post_signed("A/inbox/claim", body))["events"]
         assert len(events) == size
-        return [{name: e[name] for name in ("event_id", "claim_generation")} for e in events]
+        return build_acks(events)
 
-    def ack(self, events: list[Any]) -> None:
-        response = self.builder.done(self.builder.signed("POST", "A/inbox/settle", {"ack": events}))
-        assert {result["status"] for result in response.json["results"]} == {"completed"}
+    def _ack(self, acks: list[Any]) -> None:
+        results = finish(self._workload.post_signed("A/inbox/settle", {"ack": acks}))["results"]
+        assert {result["status"] for result in results} == {"completed"}
 
-    def run_jobs(self) -> None:
+    def _run_jobs(self) -> Work:
         self._pass_time(15)  # The sampler needs a new slot.
-        self._count(self._jobs.run_once)
-
-    def measure(self, scenario: Callable[[], object]) -> Work:
-        """Return the server's part of the work of a scenario."""
-        work = self._work = defaultdict(Counter)
-        scenario()
-        self._work = None
-        return work
+        return self._measure(self._jobs.run_once)
 
     def _pass_time(self, seconds: float) -> None:
         self._shift_clock(seconds)
-        if self._database.engine.dialect.name != "sqlite":
-            with self._database.engine.connect() as connection:  # The pool has only this one.
+        if self._engine.dialect.name != "sqlite":
+            with self._engine.connect() as connection:  # The pool has only this one.
                 connection.exec_driver_sql(f"SET timestamp = {time.time()}")
 
-    def _send(self, request: Request) -> Answer:
-        environ = create_environ(
-            request.path,
-            self._settings.public_url,
-            method=request.method,
-            data=request.body,
-            headers=dict(request.headers),
-        )
-        statuses: list[str] = []
-
-        def start_response(status: str, *_: Any) -> Any:
-            statuses.append(status)
-
-        def respond() -> bytes:
-            response = self._app(environ, start_response)
-            body = b"".join(response)
-            if hasattr(response, "close"):
-                response.close()
-            return body
-
-        body = self._count(respond)
-        if self._work is not None:
-            self._work["requests"][request.path] += 1
-        return Answer(int(statuses[0][:3]), body)
-
-    def _count(self, action: Callable[[], T]) -> T:
-        if (work := self._work) is None:
-            return action()
+    def _measure(self, scenario: Callable[[], object]) -> Work:
+        work: Work = defaultdict(Counter)
 
         def note(frame: FrameType, kind: str, _argument: object) -> None:
             if kind != "call":
                 return
-            if frame.f_code.co_qualname == "Database.new_session":
+            if frame.f_code.co_qualname == "Flask.wsgi_app":
+                work["requests"][frame.f_locals["environ"]["PATH_INFO"]] += 1
+            elif frame.f_code.co_qualname == "Database.new_session":
                 work["transactions"]["new session"] += 1
             elif is_sqlite and (name := _SQL_ARGUMENTS.get(frame.f_code)):
                 statements.append(frame.f_locals[name])
 
-        is_sqlite = (engine := self._database.engine).dialect.name == "sqlite"
-        with nullcontext([]) if is_sqlite else collect_statements(engine) as statements:
+        is_sqlite = self._engine.dialect.name == "sqlite"
+        with nullcontext([]) if is_sqlite else collect_statements(self._engine) as statements:
             sys.setprofile(note)
-            result = action()
+            scenario()
             sys.setprofile(None)
         work["statements"].update(_name_statement(s) for s in statements if "BEGIN" not in s)
-        return result
+        return work
 
 
 def _name_statement(statement: str) -> str:
