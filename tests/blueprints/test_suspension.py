@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from restante.accounts.suspension import set_suspended
@@ -29,11 +27,6 @@ def suspend(world: World, *, suspended: bool = True) -> None:
     )
 
 
-def request_token(world: World, caller: Caller) -> Any:
-    form = {"grant_type": "client_credentials"}
-    return world.client.post("/oauth/token", data=form, auth=(caller.id, caller.secret))
-
-
 def test_cached_token_gets_401_until_the_tenant_is_resumed(
     world: World, alice: Caller, bob: Caller
 ) -> None:
@@ -56,11 +49,11 @@ def test_refused_token_requests_do_not_lock_out_another_tenant(world: World, ali
     neighbour = world.agent("other", "neighbour", verbs("main"))
     suspend(world)
     for _ in range(25):
-        response = request_token(world, alice)
+        response = alice.request_token()
         assert (response.status_code, response.json["error"]) == (401, "invalid_client")
     assert "suspended" in response.json["error_description"]
     assert actions(world).count(("token.refuse", "refused")) == 1
-    assert request_token(world, neighbour).status_code == 200
+    assert neighbour.request_token().status_code == 200
     assert neighbour.get("A/inbox").status_code == 200
 
 

@@ -89,29 +89,21 @@ def test_caller_must_be_a_publisher_of_the_same_tenant(
 
 
 def test_a2a_token_is_valid_only_under_a2a(world: World, client: A2AClient, bob: Caller) -> None:
-    def request_token(resource: str) -> str:
-        form = {
-            "grant_type": "client_credentials",
-            "scope": "agent:main:publish",
-            "resource": resource,
-        }
-        return str(
-            world.client.post("/oauth/token", data=form, auth=(bob.id, bob.secret)).json[
-                "access_token"
-            ]
-        )
+    def get_token(resource: str) -> str:
+        response = bob.request_token("agent:main:publish", resource=resource)
+        return str(response.json["access_token"])
 
     url = world.state.settings.public_url
     metadata_url = f"{url}/.well-known/oauth-protected-resource/a2a"
     challenge = world.client.post(f"/a2a/{client.agent_id}").headers["WWW-Authenticate"]
     assert challenge == f'Bearer resource_metadata="{metadata_url}"'
     assert world.client.get(metadata_url).json["resource"] == f"{url}/a2a"
-    a2a = with_token(client, bob, request_token(f"{url}/a2a"))
+    a2a = with_token(client, bob, get_token(f"{url}/a2a"))
     assert a2a.send()["id"]
     for response in (
         a2a.caller.get("agents"),
         mcp.send(a2a.caller, "tools/list"),
-        with_token(client, bob, request_token(f"{url}/mcp")).post("ListTasks"),
+        with_token(client, bob, get_token(f"{url}/mcp")).post("ListTasks"),
     ):
         assert problem(response) == (401, "unauthenticated")
 
@@ -122,8 +114,7 @@ def test_browser_login_for_a2a_needs_no_signature_and_keeps_its_audience(
     url = world.state.settings.public_url
     world.state.database.run(lambda s: s.execute(update(Tenant).values(require_signatures=True)))
     assert problem(replace(client, caller=bob).post("ListTasks")) == (401, "signature-missing")
-    form = {"grant_type": "client_credentials", "resource": f"{url}/a2a"}
-    response = world.client.post("/oauth/token", data=form, auth=(bob.id, bob.secret))
+    response = bob.request_token(resource=f"{url}/a2a")
     assert response.json["error"] == "invalid_target"
 
     login = McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world))

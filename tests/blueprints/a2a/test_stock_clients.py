@@ -19,10 +19,7 @@ def test_a2a_token_of_an_agent_defaults_to_its_publish_scopes(world: World, bob:
         resource = f"{app_state().settings.public_url}/a2a"
 
     def request_scope(**form: str) -> str:
-        form |= {"grant_type": "client_credentials"}
-        response = world.client.post("/oauth/token", data=form, auth=(bob.id, bob.secret))
-        assert response.json is not None
-        return str(response.json["scope"])
+        return str(bob.request_token(**form).json["scope"])
 
     assert request_scope(resource=resource) == "agent:main:publish"
     assert request_scope(resource=resource, scope="agent:main:read") == "agent:main:read"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from base64 import b64encode, urlsafe_b64encode
+from base64 import urlsafe_b64encode
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC
 from functools import partial
@@ -63,11 +63,7 @@ def list_credentials(admin: Caller, path: str) -> list[dict[str, Any]]:
 
 def secret_works(world: World, one: Caller, secret: str) -> bool:
     """Return whether the secret can obtain a token."""
-    response = world.client.post(
-        "/oauth/token",
-        data={"grant_type": "client_credentials", "scope": "agent:main:publish"},
-        headers={"Authorization": f"Basic {b64encode(f'{one.id}:{secret}'.encode()).decode()}"},
-    )
+    response = Caller(world.client, one.id, secret).request_token("agent:main:publish")
     if response.status_code == 200:
         return True
     assert (response.status_code, response.json["error"]) == (401, "invalid_client")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
@@ -34,12 +33,8 @@ def signed_in(world: World, created: dict[str, str], *scopes: str) -> Caller:
 
 
 def token_status(world: World, created: dict[str, str]) -> int:
-    pair = b64encode(f"{created['client_id']}:{created['client_secret']}".encode()).decode()
-    return world.client.post(
-        "/oauth/token",
-        data={"grant_type": "client_credentials"},
-        headers={"Authorization": f"Basic {pair}"},
-    ).status_code
+    service = Caller(world.client, created["client_id"], created["client_secret"])
+    return service.request_token().status_code
 
 
 def names(caller: Caller, query: str = "") -> list[str]:

@@ -24,11 +24,6 @@ def resource(world: World) -> str:
     return f"{world.state.settings.public_url}/mcp"
 
 
-def request_token(caller: Caller, resource: str) -> TestResponse:
-    form = {"grant_type": "client_credentials", "resource": resource}
-    return caller.client.post("/oauth/token", data=form, auth=(caller.id, caller.secret))
-
-
 def test_challenge_leads_to_the_authorization_server(
     world: World, alice: Caller, resource: str
 ) -> None:
@@ -50,7 +45,7 @@ def test_challenge_leads_to_the_authorization_server(
 def test_mcp_token_is_valid_only_at_mcp_whether_or_not_it_is_cached(
     alice: Caller, resource: str
 ) -> None:
-    caller = replace(alice, token=request_token(alice, resource).json["access_token"])
+    caller = replace(alice, token=alice.request_token(resource=resource).json["access_token"])
     for _ in range(2):
         for response in (
             caller.get("A/inbox"),
@@ -64,7 +59,7 @@ def test_mcp_token_is_valid_only_at_mcp_whether_or_not_it_is_cached(
 
 def test_other_resources_are_invalid_targets(world: World, alice: Caller, resource: str) -> None:
     for other in (f"{resource}/x", f"{resource}#a", "/mcp", "https://evil.example/mcp", "é"):
-        assert request_token(alice, other).json["error"] == "invalid_target"
+        assert alice.request_token(resource=other).json["error"] == "invalid_target"
     form = {"client_id": alice.id, "resource": resource}
     response = world.client.post("/oauth/device_authorization", data=form)
     assert response.json["error"] == "invalid_target"
@@ -73,14 +68,14 @@ def test_other_resources_are_invalid_targets(world: World, alice: Caller, resour
 def test_only_a_browser_login_frees_an_agent_from_signing(
     world: World, alice: Caller, ci: Caller, resource: str
 ) -> None:
-    earlier = replace(alice, token=request_token(alice, resource).json["access_token"])
+    earlier = replace(alice, token=alice.request_token(resource=resource).json["access_token"])
     assert mcp.send(earlier, "tools/list").status_code == 200
     world.state.database.run(lambda s: s.execute(update(Tenant).values(require_signatures=True)))
     for caller in (alice, earlier):
         assert problem(mcp.send(caller, "tools/list")) == (401, "signature-missing")
-    response = request_token(alice, resource)
+    response = alice.request_token(resource=resource)
     assert (response.status_code, response.json["error"]) == (400, "invalid_target")
-    assert request_token(ci, resource).status_code == 200
+    assert ci.request_token(resource=resource).status_code == 200
 
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     tokens = McpClient(browser, register(world)).log_in(alice)

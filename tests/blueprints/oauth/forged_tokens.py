@@ -8,8 +8,6 @@ from typing import Any
 
 from joserfc.jwk import OKPKey
 
-from tests.blueprints.oauth.conftest import Server
-
 
 def encode(content: bytes) -> str:
     return urlsafe_b64encode(content).rstrip(b"=").decode()
@@ -32,18 +30,3 @@ def sign_token(header: dict[str, Any] | bytes, payload: dict[str, Any] | bytes, 
     parts = [p if isinstance(p, bytes) else json.dumps(p).encode() for p in (header, payload)]
     message = ".".join(map(encode, parts))
     return f"{message}.{encode(key.private_key.sign(message.encode()))}"
-
-
-def is_rejected(server: Server, token: str) -> bool:
-    """Return whether the token is rejected, asserting that the 401 is the generic one."""
-    response = server.call(token)
-    if response.status_code == 200:
-        return False
-    assert response.status_code == 401, response.text
-    assert response.headers["WWW-Authenticate"] == 'Bearer realm="restante", error="invalid_token"'
-    assert response.mimetype == "application/problem+json"
-    assert (
-        response.json["detail"]
-        == "The access token is missing, invalid or expired. Get a new one from /oauth/token."
-    )
-    return True

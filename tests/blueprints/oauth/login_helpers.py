@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sqlalchemy import func, select
 
-from restante.accounts.enrollment import EnrolledClient
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import (
@@ -18,12 +16,11 @@ from restante.auth.oauth.device_flow import (
     start_device_login,
 )
 from restante.auth.oauth.refresh_tokens import LoginGrant, RefreshTokens, rotate_refresh_token
-from restante.ids import Prefix, encode_id, new_id
+from restante.ids import Prefix, new_id, parse_id
 from restante.models.audit import AuditEntry
 from restante.models.members import Member, MemberStatus, Role
-
-if TYPE_CHECKING:
-    from tests.blueprints.oauth.conftest import Server, Tenant
+from tests.support.factories import pass_time
+from tests.support.world import Caller, World
 
 TOKENS = RefreshTokens(["k" * 40])
 
@@ -41,19 +38,22 @@ def make_approver(tenant_id: bytes) -> Member:
 
 @dataclass
 class Login:
-    server: Server
-    tenant: Tenant
-    bob: EnrolledClient
+    world: World
+    bob: Caller
     member: Member
 
+    @property
+    def principal_id(self) -> bytes:
+        return parse_id(Prefix.AGENT, self.bob.id)
+
     def run(self, work: Any) -> Any:
-        return self.server.state.database.run(work)
+        return self.world.state.database.run(work)
 
     def pass_time(self, seconds: float) -> None:
-        self.server.state.database.clock_offset += timedelta(seconds=seconds)
+        pass_time(self.world.state.database, seconds)
 
     def start(self, client: str | None = None, asked: str | None = None) -> DeviceAuthorization:
-        named = client or encode_id(Prefix.AGENT, self.bob.id)
+        named = client or self.bob.id
         return self.run(
             lambda s: start_device_login(
                 s, named, requested_scope=asked, host="shed", address="192.0.2.1"
@@ -61,7 +61,7 @@ class Login:
         )
 
     def poll(self, code: str, client: str | None = None) -> LoginGrant | DevicePollError:
-        named = client or encode_id(Prefix.AGENT, self.bob.id)
+        named = client or self.bob.id
         return self.run(lambda s: poll_device_login(s, code, client=named, audit=IN_PROCESS))
 
     def approve(self, code: str, **kwargs: Any) -> Any:
@@ -78,7 +78,7 @@ class Login:
     def refresh(
         self, token: str, asked: str | None = None, client: str | None = None
     ) -> LoginGrant | None:
-        named = client or encode_id(Prefix.AGENT, self.bob.id)
+        named = client or self.bob.id
         return self.run(
             lambda s: rotate_refresh_token(
                 s, token, client=named, requested_scope=asked, tokens=TOKENS, audit=IN_PROCESS

@@ -25,7 +25,7 @@ def status(answer: Response) -> int:
     return answer.status
 
 
-WHOAMI = Call(Request(method="GET", path="/whoami"), status)
+READ_INBOX = Call(Request(method="GET", path="/api/v1/agents/me/inbox"), status)
 
 
 class KilledBeforeStore(SavedLogin):
@@ -51,7 +51,7 @@ def main(url: str, agent_id: str, folder: str, how: str) -> None:
             try:
                 if how == "fresh":
                     client._run(client.session.fetch_token(None, fresh=True))
-                answer = str(client.perform(WHOAMI))
+                answer = str(client.perform(READ_INBOX))
             except RestanteError as error:
                 answer = f"{type(error).__name__}: {error}"
             _print_line(answer)

@@ -5,11 +5,10 @@ Neither the response nor the work done may reveal whether a client exists.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from sqlalchemy import event
 
 from app import create_app
 from restante.accounts import enrollment
@@ -24,6 +23,7 @@ from tests.blueprints.console.support.browser import Browser, make_member, signe
 from tests.blueprints.console.support.logins import device
 from tests.blueprints.oauth.forged_tokens import encode
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.statements import collect_statements
 from tests.support.serving import SECRET_KEY
 from tests.support.world import World, open_world, unknown_id, verbs
 
@@ -37,7 +37,7 @@ def worlds(database: TestDatabase) -> Iterator[tuple[World, World]]:
         app.extensions["restante"].database.engine.dispose()
 
 
-def request_token(world: World, client_id: str, secret: str, address: str) -> Any:
+def request_token_from(world: World, client_id: str, secret: str, address: str) -> Any:
     """Request a token with a client secret from the given address."""
     return world.client.post(
         "/oauth/token",
@@ -62,8 +62,8 @@ def test_failures_from_other_addresses_do_not_lock_out_a_client(
         )
         assert response.status_code == 401
     for world in worlds:
-        assert request_token(world, alice.id, "wrong", "192.0.2.1").status_code == 429
-        assert request_token(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
+        assert request_token_from(world, alice.id, "wrong", "192.0.2.1").status_code == 429
+        assert request_token_from(world, alice.id, alice.secret, "198.51.100.1").status_code == 200
 
 
 @pytest.mark.parametrize("address", ["192.0.2.{}", "2001:db8::{}"])
@@ -73,11 +73,13 @@ def test_address_limit_is_shared_across_nodes(worlds: tuple[World, World], addre
     of_one_network = address.startswith("2001")
     for number in range(MAX_FAILURES):
         there = address.format(number if of_one_network else 7)
-        assert request_token(worlds[number % 2], unknown_id("agt"), "x", there).status_code == 401
+        assert (
+            request_token_from(worlds[number % 2], unknown_id("agt"), "x", there).status_code == 401
+        )
     for world in worlds:
         there = address.format(99 if of_one_network else 7)
-        assert request_token(world, alice.id, "wrong", there).status_code == 429
-        assert request_token(world, alice.id, alice.secret, there).status_code == 200
+        assert request_token_from(world, alice.id, "wrong", there).status_code == 429
+        assert request_token_from(world, alice.id, alice.secret, there).status_code == 200
 
 
 def test_user_code_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
@@ -114,21 +116,6 @@ def test_sign_in_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> No
         assert browser.get(f"/sign-in/{good}").status_code == 200
 
 
-def record_statements(world: World, work: Callable[[], Any]) -> tuple[list[str], Any]:
-    """Run `work` and return its SQL statements and its result."""
-    seen: list[str] = []
-
-    def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
-        seen.append(statement)
-
-    engine = world.state.database.engine
-    event.listen(engine, "before_cursor_execute", note)
-    try:
-        return seen, work()
-    finally:
-        event.remove(engine, "before_cursor_execute", note)
-
-
 def forged_assertion(assertion_alg: str, sub: str) -> str:
     """Return a client assertion with an invalid signature."""
     head = f'{{"alg":"{assertion_alg}","typ":"JWT"}}'.encode()
@@ -158,9 +145,8 @@ def test_unknown_and_known_clients_cause_the_same_work(
         # The first failure runs different statements, so measure the second.
         for _ in range(2):
             work.clear()
-            asked, response = record_statements(
-                world, lambda c=client_id, n=number: request_with_bad_credentials(world, way, c, n)
-            )
+            with collect_statements(world.state.database.engine) as asked:
+                response = request_with_bad_credentials(world, way, client_id, number)
         reported.append(
             (len(asked), response.status_code, response.get_data(), "hash_secret" in work)
         )
@@ -173,7 +159,7 @@ def request_with_bad_credentials(world: World, way: str, client_id: str, number:
     """Request a token with a wrong secret or a forged assertion."""
     address = f"192.0.2.{number}"
     if way == "secret":
-        return request_token(world, client_id, "wrong", address)
+        return request_token_from(world, client_id, "wrong", address)
     form = {
         "grant_type": "client_credentials",
         "client_assertion_type": ASSERTION_TYPE,

@@ -24,6 +24,7 @@ from restante.models.notifications import SubscribeTicket
 from restante.operations.restore import EndedLogins, end_logins
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.login_helpers import Login
+from tests.blueprints.support.tokens import read_inbox
 
 
 def test_restore_ends_logins_and_refresh_tokens(login: Login) -> None:
@@ -38,10 +39,10 @@ def test_restore_ends_logins_and_refresh_tokens(login: Login) -> None:
 
 
 def test_restore_keeps_client_secrets_valid(login: Login) -> None:
-    token = login.server.token(login.bob)
+    token = login.bob.signed_in().token
     login.run(end_logins)
-    assert login.server.call(token).status_code == 200
-    assert login.server.token(login.bob)
+    assert read_inbox(login.world, token).status_code == 200
+    assert login.bob.signed_in().token
 
 
 def test_restore_invalidates_pending_and_approved_device_codes(login: Login) -> None:
@@ -55,7 +56,9 @@ def test_restore_invalidates_pending_and_approved_device_codes(login: Login) -> 
 
 def test_restore_ends_member_sessions_and_sign_in_links(login: Login) -> None:
     who: Member = login.run(
-        lambda s: create_member(s, login.tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(
+            s, login.member.tenant_id, email="ops@example.com", role=Role.TENANT_ADMIN
+        )
     )
     used, link = (login.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)) for _ in range(2))
     cookie = login.run(lambda s: sign_in_by_link(s, used, audit=IN_PROCESS))
@@ -73,7 +76,7 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
         session.execute(
             insert(SubscribeTicket).values(
                 ticket_hash=bytes(32),
-                recipient_id=login.bob.id,
+                recipient_id=login.principal_id,
                 credential_id=new_id(),
                 token_id="t",
                 kid="k",

@@ -11,21 +11,20 @@ from restante.auth.oauth import refresh_tokens
 from restante.member_notifications.items import list_alert_items
 from restante.storage.prune import prune
 from restante_server.jobs.cleanup import EXPIRY_COLUMNS
-from tests.blueprints.oauth.conftest import public_id
 from tests.blueprints.oauth.login_helpers import Login
 
 KEY, OTHER_KEY = "a" * 22, "b" * 22
 
 
-def request_token(login: Login, **form: str) -> Any:
+def redeem(login: Login, **form: str) -> Any:
     """Return the new refresh token, or the error code."""
-    form = {"client_id": public_id(login.bob), **form}
-    body: Any = login.server.app.test_client().post("/oauth/token", data=form).json
+    form = {"client_id": login.bob.id, **form}
+    body: Any = login.world.app.test_client().post("/oauth/token", data=form).json
     return body.get("refresh_token") or body["error"]
 
 
 def refresh(login: Login, token: str, key: str) -> Any:
-    return request_token(login, grant_type="refresh_token", refresh_token=token, retry_key=key)
+    return redeem(login, grant_type="refresh_token", refresh_token=token, retry_key=key)
 
 
 def pass_days(login: Login, days: int) -> None:
@@ -78,7 +77,7 @@ def test_device_gets_its_login_again_only_with_the_same_key(login: Login) -> Non
 
     def poll(key: str, code: str = started.device_code, **form: str) -> Any:
         grant_type = "urn:ietf:params:oauth:grant-type:device_code"
-        return request_token(login, grant_type=grant_type, device_code=code, retry_key=key, **form)
+        return redeem(login, grant_type=grant_type, device_code=code, retry_key=key, **form)
 
     first = poll(KEY)
     assert poll(OTHER_KEY) == poll("") == poll(KEY, client_id="restante-agent") == "invalid_grant"

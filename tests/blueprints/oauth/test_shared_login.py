@@ -18,8 +18,8 @@ from werkzeug.serving import make_server
 from restante.models.accounts import Client
 from restante.models.auth import RefreshToken
 from restante_agent.auth.store import SavedLogin, StoredTokens
-from tests.blueprints.oauth.conftest import public_id
 from tests.blueprints.oauth.login_helpers import Login
+from tests.support.clock import FakeClock
 from tests.support.processes import die_with_parent
 
 pytestmark = pytest.mark.slow
@@ -33,6 +33,7 @@ class LoginProcesses:
     """A stored login and the processes that use it."""
 
     login: Login
+    key_clock: FakeClock
     url: str
     folder: Path
     processes: list[subprocess.Popen[str]] = field(default_factory=list)
@@ -40,7 +41,7 @@ class LoginProcesses:
 
     @property
     def kept(self) -> SavedLogin:
-        return SavedLogin(self.url, public_id(self.login.bob), base=self.folder, environ=KEY)
+        return SavedLogin(self.url, self.login.bob.id, base=self.folder, environ=KEY)
 
     def tokens(self) -> StoredTokens:
         found = self.kept.read()
@@ -50,7 +51,7 @@ class LoginProcesses:
     def pass_time(self, seconds: float) -> None:
         self.now += seconds
         self.login.pass_time(seconds)
-        self.login.server.pass_time(seconds)
+        self.key_clock.now += seconds
 
     def start(self, how: str) -> subprocess.Popen[str]:
         process = subprocess.Popen(
@@ -59,7 +60,7 @@ class LoginProcesses:
                 "-m",
                 "tests.blueprints.oauth.login_process",
                 self.url,
-                public_id(self.login.bob),
+                self.login.bob.id,
                 str(self.folder),
                 how,
             ],
@@ -89,7 +90,7 @@ class LoginProcesses:
 
 @contextmanager
 def served(login: Login) -> Iterator[str]:
-    http = make_server("127.0.0.1", 0, login.server.app, threaded=True)
+    http = make_server("127.0.0.1", 0, login.world.app, threaded=True)
     thread = Thread(target=http.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True)
     thread.start()
     try:
@@ -101,13 +102,13 @@ def served(login: Login) -> Iterator[str]:
 
 
 @pytest.fixture
-def shared(login: Login, tmp_path: Path) -> Iterator[LoginProcesses]:
+def shared(login: Login, key_clock: FakeClock, tmp_path: Path) -> Iterator[LoginProcesses]:
     with ExitStack() as stack:
         url = stack.enter_context(served(login))
-        one = LoginProcesses(login, url, tmp_path)
+        one = LoginProcesses(login, key_clock, url, tmp_path)
         kept = one.kept
         assert kept.try_lock()
-        kept.begin(StoredTokens(login.log_in().refresh_token, public_id(login.bob)))
+        kept.begin(StoredTokens(login.log_in().refresh_token, login.bob.id))
         kept.unlock()
         yield one
         for process in one.processes:
@@ -178,7 +179,5 @@ def test_running_process_picks_up_a_new_login(shared: LoginProcesses) -> None:
     assert shared.ask(process) == ["200"]
     shared.login.refresh(shared.tokens().refresh_token, client="restante-agent")
     assert shared.ask(process)[0].startswith("LoginExpired")
-    shared.kept.begin(
-        StoredTokens(shared.login.log_in().refresh_token, public_id(shared.login.bob))
-    )
+    shared.kept.begin(StoredTokens(shared.login.log_in().refresh_token, shared.login.bob.id))
     assert shared.ask(process) == ["200"]

@@ -3,87 +3,87 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy import delete
 
+from restante.accounts.projects import create_project
 from restante.errors import Overloaded
+from restante.models.accounts import GrantedScope
 from restante.semaphore import ANONYMOUS
 from restante_server.fairness.scheduler import current_ticket
-from tests.blueprints.oauth.conftest import Server, public_id
+from tests.blueprints.support.tokens import identify_token
 from tests.support.world import Caller, World
 
 FORM = {"grant_type": "client_credentials"}
+pytestmark = pytest.mark.usefixtures("database", "key_clock")
 
 
-def test_client_credentials_grant_returns_a_working_token(server: Server) -> None:
-    tenant = server.tenant()
-    tenant.project("p1")
-    bob = tenant.agent("bob", "agent:p1:read", "agent:p1:claim", "agent:p1:publish")
-    response = server.ask(bob)
+def test_client_credentials_grant_returns_a_working_token(world: World) -> None:
+    bob = world.agent("acme", "bob", ["agent:main:read", "agent:main:claim", "agent:main:publish"])
+    response = bob.request_token()
     assert response.status_code == 200
     assert response.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
     assert response.json["token_type"] == "Bearer"
     assert 0 < response.json["expires_in"] <= 600
-    assert response.json["scope"] == "agent:p1:claim agent:p1:read"
+    assert response.json["scope"] == "agent:main:claim agent:main:read"
     assert response.headers["Cache-Control"] == "no-store"
-    assert server.call(response.json["access_token"]).json == {
-        "id": public_id(bob),
-        "scopes": ["agent:p1:claim", "agent:p1:read"],
+    assert identify_token(world, response.json["access_token"]) == {
+        "id": bob.id,
+        "scopes": ["agent:main:claim", "agent:main:read"],
     }
 
 
-def test_granted_stands_for_the_clients_grants(server: Server) -> None:
-    tenant = server.tenant()
-    for slug in ("p1", "p2"):
-        tenant.project(slug)
-    bob = tenant.agent("bob", "agent:*:read", "agent:p1:publish")
+def test_granted_stands_for_the_clients_grants(world: World) -> None:
+    bob = world.agent("acme", "bob", ["agent:*:read", "agent:main:publish"], scopes=[])
     for scope, expected in {
-        "granted": "agent:p1:publish agent:p1:read agent:p2:read",
-        "granted:p2 granted:unknown": "agent:p2:read",
-        "granted:p2 agent:p1:publish agent:p2:read": "agent:p1:publish agent:p2:read",
+        "granted": "agent:main:publish agent:main:read agent:other:read",
+        "granted:other granted:unknown": "agent:other:read",
+        "granted:other agent:main:publish agent:other:read": "agent:main:publish agent:other:read",
     }.items():
-        assert sorted(server.ask(bob, scope).json["scope"].split()) == expected.split()
-    for scope in ("granted:unknown", "granted:", "granted:*", "granted agent:p2:claim", "granted "):
-        assert server.ask(bob, scope).json["error"] == "invalid_scope", scope
+        assert sorted(bob.request_token(scope).json["scope"].split()) == expected.split()
+    for scope in (
+        "granted:unknown",
+        "granted:",
+        "granted:*",
+        "granted agent:other:claim",
+        "granted ",
+    ):
+        assert bob.request_token(scope).json["error"] == "invalid_scope", scope
 
 
-def test_service_gets_all_its_scopes_by_default(server: Server) -> None:
-    tenant = server.tenant()
-    tenant.project("p1")
-    producer = tenant.service("producer", "tenant:events:publish", "agent:p1:publish")
-    assert server.ask(producer).json["scope"] == "agent:p1:publish tenant:events:publish"
+def test_service_gets_all_its_scopes_by_default(world: World) -> None:
+    producer = world.service("acme", "producer", ["tenant:events:publish", "agent:main:publish"])
+    assert producer.request_token().json["scope"] == "agent:main:publish tenant:events:publish"
 
 
-def test_wildcard_grant_expands_to_current_projects(server: Server) -> None:
-    tenant = server.tenant()
-    tenant.project("p1")
-    bob = tenant.agent("bob", "agent:*:read")
-    assert server.ask(bob).json["scope"] == "agent:p1:read"
-    tenant.project("p2")
-    assert server.ask(bob).json["scope"] == "agent:p1:read agent:p2:read"
-    assert server.ask(bob, "agent:p2:read").json["scope"] == "agent:p2:read"
+def test_wildcard_grant_expands_to_current_projects(world: World) -> None:
+    tenant_id = world.tenant("shop", "main")
+    bob = world.agent("shop", "bob", ["agent:*:read"], scopes=[])
+    assert bob.request_token().json["scope"] == "agent:main:read"
+    world.state.database.run(lambda session: create_project(session, tenant_id, "other"))
+    assert bob.request_token().json["scope"] == "agent:main:read agent:other:read"
+    assert bob.request_token("agent:other:read").json["scope"] == "agent:other:read"
 
 
 @pytest.mark.parametrize(
     ("scope", "ungranted"),
     [
-        ("agent:p1:read agent:p1:admin", None),
-        ("agent:p1:read agent:p1:publish", "agent:p1:publish"),
+        ("agent:main:read agent:main:admin", None),
+        ("agent:main:read agent:main:publish", "agent:main:publish"),
         ("agent:*:read", None),
         ("agent:theirs:read", "agent:theirs:read"),
         ("agent:nothing:read", "agent:nothing:read"),
         ("tenant:events:publish", "tenant:events:publish"),
-        ("agent:p1:read  agent:p1:claim", None),
-        ("AGENT:p1:read", None),
+        ("agent:main:read  agent:main:claim", None),
+        ("AGENT:main:read", None),
         ("\x00", None),
     ],
 )
 def test_scope_error_says_whether_the_scope_is_invalid_or_ungranted(
-    server: Server, scope: str, ungranted: str | None
+    world: World, scope: str, ungranted: str | None
 ) -> None:
-    tenant = server.tenant()
-    tenant.project("p1")
-    server.tenant("other").project("theirs")
-    bob = tenant.agent("bob", "agent:*:read", "agent:p1:claim")
-    response = server.ask(bob, scope)
+    world.tenant("rival", "theirs")
+    bob = world.agent("acme", "bob", ["agent:*:read", "agent:main:claim"], scopes=[])
+    response = bob.request_token(scope)
     description = (
         "A requested scope is not granted to this client. Check its spelling, or ask an "
         "administrator to grant it."
@@ -91,10 +91,10 @@ def test_scope_error_says_whether_the_scope_is_invalid_or_ungranted(
         else "The scope parameter contains an invalid scope. Use scopes without wildcards, such as "
         "agent:shop:read, separated by single spaces."
     )
-    if ungranted == "agent:p1:publish":  # The agent already knows this project.
+    if ungranted == "agent:main:publish":  # The agent already knows this project.
         description = (
             f"The scope {ungranted} is not granted to this client. Ask an administrator to run "
-            f"`restante agent grant {bob.public_id} {ungranted}`."
+            f"`restante agent grant {bob.id} {ungranted}`."
         )
     assert (response.status_code, response.json) == (
         400,
@@ -102,24 +102,22 @@ def test_scope_error_says_whether_the_scope_is_invalid_or_ungranted(
     )
 
 
-def test_agent_without_default_scopes_gets_invalid_scope(server: Server) -> None:
+def test_agent_without_default_scopes_gets_invalid_scope(world: World) -> None:
     """A request without `scope` gets the documented defaults or fails."""
-    tenant = server.tenant()
-    tenant.project("p1")
-    assert server.ask(tenant.agent("mute", "agent:p1:publish")).json["error"] == "invalid_scope"
-    assert server.ask(tenant.agent("new")).json["error"] == "invalid_scope"
+    agent = world.agent("acme", "mute", ["agent:main:publish"])
+    assert agent.request_token().json["error"] == "invalid_scope"
+    world.state.database.run(lambda session: session.execute(delete(GrantedScope)))
+    assert agent.request_token().json["error"] == "invalid_scope"
 
 
-def test_token_is_limited_to_fifty_scopes(server: Server) -> None:
-    tenant = server.tenant()
-    for number in range(26):
-        tenant.project(f"p{number}")
-    bob = tenant.agent("bob", "agent:*:read", "agent:*:claim")
-    refused = server.ask(bob)
+def test_token_is_limited_to_fifty_scopes(world: World) -> None:
+    world.tenant("shop", *(f"p{number}" for number in range(26)))
+    bob = world.agent("shop", "bob", ["agent:*:read", "agent:*:claim"], scopes=["agent:p0:read"])
+    refused = bob.request_token()
     assert refused.json["error"] == "invalid_scope"
     assert "fewer" in refused.json["error_description"]
     fifty = " ".join(f"agent:p{n}:{verb}" for n in range(25) for verb in ("read", "claim"))
-    assert server.ask(bob, fifty).status_code == 200
+    assert bob.request_token(fifty).status_code == 200
 
 
 @pytest.mark.parametrize(
@@ -141,30 +139,28 @@ def test_token_is_limited_to_fifty_scopes(server: Server) -> None:
         "\xff\xfe",
     ],
 )
-def test_malformed_authorization_returns_invalid_client(server: Server, authorization: str) -> None:
+def test_malformed_authorization_returns_invalid_client(world: World, authorization: str) -> None:
     headers = {"Authorization": authorization} if authorization else {}
-    response = server.client.post("/oauth/token", data=FORM, headers=headers)
+    response = world.client.post("/oauth/token", data=FORM, headers=headers)
     assert (response.status_code, response.json["error"]) == (401, "invalid_client")
 
 
-def test_secret_in_the_body_authenticates_at_every_endpoint(server: Server) -> None:
-    tenant = server.tenant()
-    tenant.project("p1")
-    bob = tenant.agent("bob", "agent:p1:read")
-    form = {"client_id": public_id(bob), "client_secret": bob.client_secret}
-    form["token"] = server.client.post("/oauth/token", data=FORM | form).json["access_token"]
-    assert server.client.post("/oauth/introspect", data=form).json["active"]
-    assert server.client.post("/oauth/revoke", data=form).status_code == 200
-    assert not server.client.post("/oauth/introspect", data=form).json["active"]
+def test_secret_in_the_body_authenticates_at_every_endpoint(world: World) -> None:
+    bob = world.agent("acme", "bob", ["agent:main:read"])
+    form = {"client_id": bob.id, "client_secret": bob.secret}
+    form["token"] = world.client.post("/oauth/token", data=FORM | form).json["access_token"]
+    assert world.client.post("/oauth/introspect", data=form).json["active"]
+    assert world.client.post("/oauth/revoke", data=form).status_code == 200
+    assert not world.client.post("/oauth/introspect", data=form).json["active"]
 
 
-def test_wrong_credentials_in_the_body_return_invalid_client(server: Server) -> None:
-    tenant = server.tenant()
-    bob, eve = tenant.agent("bob"), tenant.agent("eve")
-    for client_id in (public_id(bob), "", "é", "https://example.com/" + "x" * 100):
-        form = {"client_id": client_id, "client_secret": eve.client_secret, "token": "x"}
+def test_wrong_credentials_in_the_body_return_invalid_client(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    for client_id in (bob.id, "", "é", "https://example.com/" + "x" * 100):
+        form = {"client_id": client_id, "client_secret": alice.secret, "token": "x"}
         for path in ("/oauth/token", "/oauth/revoke"):
-            response = server.client.post(path, data=FORM | form)
+            response = world.client.post(path, data=FORM | form)
             assert (response.status_code, response.json["error"]) == (401, "invalid_client")
 
 
@@ -178,33 +174,31 @@ def test_secret_in_the_body_does_not_admit_strangers_to_the_tenants_share(
         assert current_ticket.get().owner.tenant == ANONYMOUS
 
 
-def test_oversized_body_returns_413_as_json(server: Server) -> None:
-    response = server.ask(server.tenant().agent("bob"), "x" * 40_000)
+def test_oversized_body_returns_413_as_json(bob: Caller) -> None:
+    response = bob.request_token("x" * 40_000)
     assert response.status_code == 413
     assert response.json["error"] == "invalid_request"
 
 
 def test_overloaded_database_returns_503_as_json(
-    server: Server, monkeypatch: pytest.MonkeyPatch
+    world: World, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bob = server.tenant().agent("bob")
-
     def no_slot(work: object) -> None:
         raise Overloaded
 
-    monkeypatch.setattr(server.state.database, "run", no_slot)
-    response = server.ask(bob)
+    monkeypatch.setattr(world.state.database, "run", no_slot)
+    response = bob.request_token()
     assert (response.status_code, response.json["error"]) == (503, "temporarily_unavailable")
     assert response.headers["Retry-After"]
 
 
-def test_internal_error_leaks_no_details(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    bob = server.tenant().agent("bob")
-
+def test_internal_error_leaks_no_details(
+    world: World, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def broken(work: object) -> None:
         raise RuntimeError("secret detail")
 
-    monkeypatch.setattr(server.state.database, "run", broken)
-    response = server.ask(bob)
+    monkeypatch.setattr(world.state.database, "run", broken)
+    response = bob.request_token()
     assert response.status_code == 500
     assert "secret detail" not in response.text

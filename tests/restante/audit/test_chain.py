@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from typing import Any
 
 import pytest
 from sqlalchemy import update
@@ -102,9 +101,6 @@ def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
 def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
     """Entries are recorded mid-transaction, but locking late keeps other writers' waits short."""
     inbox, statements = tenant.agent(), []
-
-    def note(_c: Any, _u: Any, statement: str, *_rest: Any) -> None:
-        statements.append(statement.upper())
 
     def work(session: Session) -> None:
         record(session, tenant.id, BY, Action.EVENT_REDRIVE)

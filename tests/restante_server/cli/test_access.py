@@ -5,13 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.restante_server.cli.runner import ServerCli
-from tests.support.world import verbs
+from tests.support.world import Caller, verbs
 
 
 def accepts_secret(cli: ServerCli, client_id: str, secret: str) -> bool:
-    form = {"grant_type": "client_credentials", "scope": "agent:main:publish"}
-    response = cli.world.client.post("/oauth/token", data=form, auth=(client_id, secret))
-    return response.status_code == 200
+    caller = Caller(cli.world.client, client_id, secret)
+    return caller.request_token("agent:main:publish").status_code == 200
 
 
 def test_grant_and_revoke_apply_only_the_differences(cli: ServerCli) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import itertools
 import json
-from base64 import b64encode
 from typing import Any
 
 import pytest
@@ -147,12 +146,7 @@ def test_source_cannot_get_a_token(world: World) -> None:
     sender = create_sender(world)
     digits = sender.source_id.removeprefix("src_")
     for client_id in (sender.source_id, f"svc_{digits}", f"agt_{digits}"):
-        basic = b64encode(f"{client_id}:{SECRET}".encode()).decode()
-        response = world.client.post(
-            "/oauth/token",
-            data={"grant_type": "client_credentials"},
-            headers={"Authorization": f"Basic {basic}"},
-        )
+        response = Caller(world.client, client_id, SECRET).request_token()
         assert (response.status_code, response.json["error"]) == (401, "invalid_client")
 
 
