@@ -10,7 +10,6 @@ import pytest
 from sqlalchemy import Engine, delete, text, update
 
 from restante import lifecycle
-from restante.accounts.tenants import create_tenant
 from restante.inbox.state import retention
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
@@ -26,6 +25,7 @@ from restante_server.leak_test.sandbox import GuaranteeViolated, NotDisposable, 
 from restante_server.leak_test.schema_checks import DeletionMonitor
 from tests.restante.mutants import in_place_of
 from tests.support.databases.per_worker import create_empty
+from tests.support.factories import enroll_tenant
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -150,7 +150,7 @@ def test_damaged_schema_is_caught(engine: Engine) -> None:
 def test_database_in_use_is_rejected_and_untouched(engine: Engine) -> None:
     migrate.upgrade(engine, MIGRATIONS)
     database = Database(engine)
-    database.run(lambda session: create_tenant(session, "acme", require_signatures=False))
+    enroll_tenant(database, name="acme")
     with pytest.raises(NotDisposable, match="acme"):
         create_sandbox(engine, MIGRATIONS, seed=1)
     count = text("SELECT COUNT(*) FROM restante_tenant")

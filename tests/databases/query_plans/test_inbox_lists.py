@@ -30,7 +30,7 @@ from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts
-from tests.support.factories import make_tenant
+from tests.support.factories import enroll_tenant
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 AGENTS = 3_000
@@ -61,7 +61,7 @@ def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
 @pytest.fixture
 def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> AdminCaller:
     """Return an administrator of a tenant with thousands of agents."""
-    tenant_id = make_tenant(database).id
+    tenant_id = enroll_tenant(database, require_signatures=True).id
     now = database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
     agents = [

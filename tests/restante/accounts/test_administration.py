@@ -21,7 +21,7 @@ from restante.models.members import Role
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import make_tenant
+from tests.support.factories import enroll_tenant
 
 pytestmark = pytest.mark.quick
 
@@ -32,7 +32,7 @@ Verb = Callable[[Session, AdminCaller], Any]
 
 @pytest.fixture
 def tenant_id(database: TestDatabase) -> bytes:
-    return make_tenant(database).id
+    return enroll_tenant(database, require_signatures=True).id
 
 
 def operator(tenant_id: bytes, role: Role, *, sudo: bool = True) -> AdminCaller:

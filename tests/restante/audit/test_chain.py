@@ -100,7 +100,7 @@ def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
 @pytest.mark.all_databases
 def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
     """Entries are recorded mid-transaction, but locking late keeps other writers' waits short."""
-    inbox, statements = tenant.agent(), []
+    inbox = tenant.agent()
 
     def work(session: Session) -> None:
         record(session, tenant.id, BY, Action.EVENT_REDRIVE)

@@ -9,8 +9,6 @@ import pytest
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import create_project
-from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.verify import ChainBreak, VerificationProgress, begin_chain, verify_batch
 from restante.ids import Prefix, encode_id, new_id
@@ -18,6 +16,7 @@ from restante.models.audit import AuditChain, AuditEntry
 from tests.restante.audit.chains import TENANT, add_entries, load_entries
 from tests.support.audit import verify
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import enroll_tenant
 
 pytestmark = pytest.mark.quick
 
@@ -157,9 +156,8 @@ def test_single_chain_can_be_verified(database: TestDatabase) -> None:
 
 @pytest.mark.parametrize("whose", ["tenant", "platform"])
 def test_deleted_chain_is_detected(database: TestDatabase, whose: str) -> None:
-    tenant = database.run(lambda s: create_tenant(s, "acme", require_signatures=False))
-    database.run(lambda s: create_tenant(s, "empty", require_signatures=False))
-    database.run(lambda s: create_project(s, tenant.id, "main"))
+    tenant = enroll_tenant(database, "main")
+    enroll_tenant(database, name="empty")
     assert database.run(verify) is None
     chain_id = tenant.id if whose == "tenant" else PLATFORM_CHAIN_ID
 
