@@ -29,6 +29,7 @@ CHECKED_FILES = (
     "blueprints/**/*.py",
     "docs/**/*.md",
     "examples/**/*.md",
+    "tests/README.md",
     "restante/**/*.py",
     "restante_server/**/*.py",
     "restante_server/README.md",

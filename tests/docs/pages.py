@@ -31,6 +31,7 @@ PAGES = sorted(
         ROOT / "restante_server/README.md",
         *ROOT.glob("sdk/*/README.md"),
         *ROOT.glob("bench/*.md"),
+        ROOT / "tests/README.md",
     ]
 )
 
