@@ -28,7 +28,7 @@ from restante.egress.policy import Allowlist, Policy
 from restante_server.config import Settings
 from restante_server.extensions import make_egress
 from tests.restante.egress.canned import OK, FakeResolver
-from tests.restante.egress.servers import NAME, Server, saying, serving
+from tests.restante.egress.servers import NAME, TlsServer, saying, serving
 
 
 @dataclass
@@ -76,7 +76,7 @@ def proxied(said: bytes | None = None) -> Iterator[RecordingProxy]:
         yield proxy
 
 
-def egress(server: Server, ca_file: Path, proxy: RecordingProxy, names: FakeResolver) -> Egress:
+def egress(server: TlsServer, ca_file: Path, proxy: RecordingProxy, names: FakeResolver) -> Egress:
     """Return a client that uses the proxy. The proxy's name is resolved separately."""
     allowed = Allowlist(hosts=frozenset({(NAME, server.port)}))
     forward = ForwardProxy("squid", proxy.port, FakeResolver([["127.0.0.1"]]))
@@ -162,7 +162,7 @@ def test_ipv6_address_is_bracketed_in_connect() -> None:
 def test_unreachable_proxy_is_a_connect_failure(ca_file: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         gone = listener.getsockname()[1]
-    client = egress(Server(443), ca_file, RecordingProxy(gone), FakeResolver([["127.0.0.1"]]))
+    client = egress(TlsServer(443), ca_file, RecordingProxy(gone), FakeResolver([["127.0.0.1"]]))
     with pytest.raises(CallFailed) as failed:
         client.send("GET", f"https://{NAME}:443/", headers={})
     assert failed.value.cause is FailureCause.CONNECT
