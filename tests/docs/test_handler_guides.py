@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import NullPool, create_engine, text
 
 from tests.docs.pages import blocks
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer, start_sdk_server
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 
@@ -62,8 +62,8 @@ RUNNERS = {
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    started = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield started
     started.served.kill()
 
@@ -81,7 +81,7 @@ def build_program(framework: str, runner: str) -> str:
 @pytest.mark.parametrize("runner", RUNNERS)
 @pytest.mark.parametrize("framework", ["django", "flask"])
 def test_handler_survives_a_closed_connection(
-    server: Server, empty_database_url: str, tmp_path: Path, framework: str, runner: str
+    server: SdkServer, empty_database_url: str, tmp_path: Path, framework: str, runner: str
 ) -> None:
     account = server.agent()
     env = {**account.environment(tmp_path), "DATABASE_URL": empty_database_url}

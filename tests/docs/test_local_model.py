@@ -13,7 +13,7 @@ import pytest
 from restante_agent import Event, render_untrusted
 from restante_agent.types.inbox import Producer
 from tests.docs.test_outage_guides import GuideAgent
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import start_sdk_server
 from tests.support.programs.local_model import LocalModel
 from tests.support.prompt_texts import JAPANESE, RUSSIAN
 from tests.support.waiting import wait_until
@@ -60,7 +60,7 @@ def model(tmp_path: Path) -> Iterator[LocalModel]:
 
 @pytest.fixture
 def agent(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path) -> Iterator[GuideAgent]:
-    server = Server(tmp_path_factory.mktemp("served"))
+    server = start_sdk_server(tmp_path_factory.mktemp("served"))
     created = GuideAgent(server.named_agent("laptop"), tmp_path)
     yield created
     if hasattr(created, "process"):

@@ -16,7 +16,7 @@ import pytest
 from restante_agent import Publication
 from tests.docs.pages import blocks
 from tests.docs.test_framework_guides import openai_variables
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
@@ -130,14 +130,14 @@ class GuideAgent:
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    started = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield started
     started.served.stop()
 
 
 @pytest.fixture
-def agent(server: Server, tmp_path: Path) -> Iterator[GuideAgent]:
+def agent(server: SdkServer, tmp_path: Path) -> Iterator[GuideAgent]:
     for page in ("write-an-agent.md", "use-an-agent-framework.md"):
         for block in blocks(ROOT / "docs/how-to" / page):
             if block.options.get("file") in (*COMMANDS, "resumable_agent.py"):

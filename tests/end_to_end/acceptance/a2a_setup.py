@@ -7,46 +7,37 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.end_to_end.acceptance.conftest import upgraded
-from tests.end_to_end.acceptance.deployment import Deployment, call
+from tests.support.deployment import Deployment
 from tests.support.processes import Process
 from tests.support.programs.a2a_clients.clients import Json, OfficialClient
 from tests.support.programs.a2a_clients.install import HERE
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
+from tests.support.world import Caller
 
 
 def turn_on_a2a(deployment: Deployment) -> None:
     """Make the deployment's agent an A2A agent."""
-    url = f"{deployment.served.url}/api/v1/admin/agents/{deployment.agent['agent_id']}"
     changes = {"a2a": True, "description": "Shouts.", "capabilities": ["shout"]}
-    status, agent = call(url, deployment.token(deployment.administrator()), changes, method="PATCH")
-    assert status == 200, agent
+    deployment.add_service().call_json("PATCH", f"admin/agents/{deployment.agent.id}", **changes)
 
 
 @contextmanager
 def serve_a2a(folder: Path) -> Iterator[Deployment]:
     """Run a server on SQLite whose agent has A2A turned on."""
-    url = f"sqlite:///{folder}/restante.db"
-    database = upgraded(url)
-    served = LiveServer(url, log=folder / "serve.log")
-    try:
-        served.wait_until_ready()
-        deployment = Deployment(database, served)
+    with LiveServer.in_folder(folder) as served:
+        deployment = Deployment(served)
         turn_on_a2a(deployment)
         yield deployment
-    finally:
-        served.kill()
-        database.engine.dispose()
 
 
 def start_agent(deployment: Deployment, folder: Path, *, lease_seconds: int) -> Process:
     """Start the agent's process, with its state and log in `folder`."""
     variables = {
         "RESTANTE_URL": deployment.served.url,
-        "RESTANTE_CLIENT_ID": deployment.agent["client_id"],
-        "RESTANTE_CLIENT_SECRET": deployment.agent["client_secret"],
+        "RESTANTE_CLIENT_ID": deployment.agent.id,
+        "RESTANTE_CLIENT_SECRET": deployment.agent.secret,
         "RESTANTE_STATE_DIR": str(folder / "state"),
     }
     command = [sys.executable, "-u", str(HERE / "agent.py"), str(lease_seconds)]
@@ -54,13 +45,11 @@ def start_agent(deployment: Deployment, folder: Path, *, lease_seconds: int) -> 
 
 
 def connect(
-    kind: type[OfficialClient], deployment: Deployment, caller: Json, folder: Path
+    kind: type[OfficialClient], deployment: Deployment, caller: Caller, folder: Path
 ) -> OfficialClient:
     """Return a client that calls the deployment's agent as `caller`."""
-    url = f"{deployment.served.url}/a2a/{deployment.agent['agent_id']}"
-    return skip_if_unavailable(
-        lambda: kind(url, caller["client_id"], caller["client_secret"], folder)
-    )
+    url = f"{deployment.served.url}/a2a/{deployment.agent.id}"
+    return skip_if_unavailable(lambda: kind(url, caller.id, caller.secret, folder))
 
 
 def submit(client: OfficialClient, message: Json) -> Json:

@@ -12,13 +12,14 @@ from typing import Any
 from restante_agent._internal.http import Request
 from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.resources.base import Call
-from tests.end_to_end.acceptance.accounts import create_accounts
 from tests.end_to_end.acceptance.github_bodies import Body
 from tests.end_to_end.acceptance.github_sender import GitHubSender
 from tests.end_to_end.acceptance.kill_schedule import KillSchedule
 from tests.end_to_end.acceptance.offline_agent import OfflineAgent
 from tests.end_to_end.acceptance.system import SystemUnderTest
+from tests.support.factories import enroll_tenant
 from tests.support.waiting import wait_until
+from tests.support.world import verbs
 
 LIMIT_SECONDS = 600.0
 PROJECT = "github"
@@ -44,7 +45,9 @@ class RealInput:
     def set_up(self) -> GitHubSender:
         """Create the offline agents and a source for them, which orders events by repository."""
         served = self.system.served
-        for number, member in enumerate(create_accounts(self.system, PROJECT, AGENTS).agents):
+        tenant = enroll_tenant(served.database, PROJECT, name="acceptance")
+        for number in range(AGENTS):
+            member = tenant.agent(*verbs(PROJECT, "read", "claim"), name=f"agent-{number}")
             folder = self.system.folder / f"agent-{number}"
             self.agents.append(OfflineAgent(member, served.url, folder))
         source = served.command.json(

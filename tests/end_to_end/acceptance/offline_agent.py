@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from restante.accounts.enrollment import EnrolledClient
 from restante_agent._internal.http import RetryPolicy
 from restante_agent.client import Client
 from restante_agent.worker.journal import Journal
 from tests.end_to_end.acceptance import idempotent_handler
-from tests.end_to_end.acceptance.accounts import Credentials
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.serving import environment
@@ -35,7 +35,7 @@ class OfflineAgent:
     first kill at which the agent had recorded it as finished.
     """
 
-    member: Credentials
+    member: EnrolledClient
     url: str
     folder: Path
     process: Process | None = None
@@ -45,7 +45,7 @@ class OfflineAgent:
 
     def __post_init__(self) -> None:
         (self.folder / idempotent_handler.EFFECTS).mkdir(parents=True)
-        who = self.member.client_id, self.member.client_secret
+        who = self.member.public_id, self.member.client_secret
         self.client = Client(self.url, *who, max_retries=RETRY)
 
     @property
@@ -54,14 +54,14 @@ class OfflineAgent:
 
     @property
     def id(self) -> str:
-        return self.member.client_id
+        return self.member.public_id
 
     def start_listener(self) -> None:
         """`restante-agent listen`, with the state that an earlier process left."""
         handler = [sys.executable, "-S", "-E", idempotent_handler.__file__, str(self.folder)]
         settings = {
             "RESTANTE_URL": self.url,
-            "RESTANTE_CLIENT_ID": self.member.client_id,
+            "RESTANTE_CLIENT_ID": self.member.public_id,
             "RESTANTE_CLIENT_SECRET": self.member.client_secret,
             "RESTANTE_STATE_DIR": str(self.folder / "state"),
         }

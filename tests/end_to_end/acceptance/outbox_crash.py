@@ -15,9 +15,9 @@ from pathlib import Path
 
 from sqlalchemy import create_engine, text
 
+from restante.accounts.enrollment import EnrolledClient
 from restante_agent import Client
 from restante_agent.outbox import enqueue
-from tests.end_to_end.acceptance.accounts import create_accounts
 from tests.end_to_end.acceptance.kill_schedule import KillSchedule
 from tests.end_to_end.acceptance.outbox_checks import audit
 from tests.end_to_end.acceptance.outbox_writers import (
@@ -30,9 +30,11 @@ from tests.end_to_end.acceptance.outbox_writers import (
     record_purchase,
 )
 from tests.end_to_end.acceptance.system import SystemUnderTest
+from tests.support.factories import enroll_tenant
 from tests.support.processes import Process
 from tests.support.serving import environment
 from tests.support.waiting import wait_until
+from tests.support.world import verbs
 
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 LIMIT_SECONDS = 300.0
@@ -71,14 +73,16 @@ class OutboxCrash:
 
     def __init__(self, system: SystemUnderTest, database_url: str, stack: ExitStack) -> None:
         self.system, self.database_url = system, database_url
-        self.accounts = create_accounts(system, PROJECT, agents=1)
-        self.recipient = self.accounts.agents[0].client_id
+        self.tenant = enroll_tenant(system.served.database, PROJECT)
+        self.agent = self.tenant.agent(*verbs(PROJECT, "read", "claim"))
+        self.producer = self.tenant.service("tenant:events:publish")
+        self.recipient = self.agent.public_id
         self.environment = environment(
             "",
             {
                 "RESTANTE_URL": system.served.url,
-                "RESTANTE_CLIENT_ID": self.accounts.producer.client_id,
-                "RESTANTE_CLIENT_SECRET": self.accounts.producer.client_secret,
+                "RESTANTE_CLIENT_ID": self.producer.public_id,
+                "RESTANTE_CLIENT_SECRET": self.producer.client_secret,
             },
         )
         self.engine = create_engine(database_url, pool_size=20)
@@ -143,23 +147,21 @@ class OutboxCrash:
     def replay_poison_row(self) -> None:
         """Create the poison row's recipient, replay the row, and check the key of its event."""
         assert POISON_KEY in self.run_command("failed")
-        agent = self.system.served.command.create_agent(
-            "acceptance", "late-agent", grants=(f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
-        )
+        agent = self.tenant.agent(*verbs(PROJECT, "read", "claim"), name="late-agent")
         before = self._count_events()
         self.run_command("replay", "--key", POISON_KEY)
         self._wait_for_events(before + 1)
-        producer = self.accounts.producer
-        with Client(self.system.served.url, producer.client_id, producer.client_secret) as client:
+        producer = self.producer
+        with Client(self.system.served.url, producer.public_id, producer.client_secret) as client:
             client.publish(replace(POISON, idempotency_key=POISON_KEY))
-        events = self.read_inbox(agent["client_id"], agent["client_secret"])
+        events = self.read_inbox(agent)
         assert events == [Purchase(-1, 0, 0)], f"The replay did not keep the key: {events}"
         assert POISON_KEY not in self.run_command("failed")
 
-    def read_inbox(self, client_id: str, secret: str) -> list[Purchase]:
+    def read_inbox(self, agent: EnrolledClient) -> list[Purchase]:
         """Return the payloads of an agent's events, by sequence number."""
         events: list[Purchase] = []
-        with Client(self.system.served.url, client_id, secret) as client:
+        with Client(self.system.served.url, agent.public_id, agent.client_secret) as client:
             page = client.events.list(0, limit=100)
             while page.events:
                 events += [Purchase(**event.payload) for event in page.events]
@@ -254,9 +256,8 @@ def run_outbox_crash(
         kills = KillSchedule.draw(load.kills, actions, seed=seed, say=say)
         rolled_back = run.write(load, kills, seed)
         run.replay_poison_row()
-        agent = run.accounts.agents[0]
         committed = read_purchases(run.engine)
-        events = run.read_inbox(agent.client_id, agent.client_secret)
+        events = run.read_inbox(run.agent)
     assert len(committed) + len(rolled_back) == load.transactions
     assert len(kills.done) == sum(load.kills.values())
     audit(committed, rolled_back, events)

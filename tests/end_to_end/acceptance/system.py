@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,6 @@ class SystemUnderTest:
 
     backend: str
     folder: Path
-    url: str
     served: LiveServer
     server: DatabaseServer | None
     randomly: random.Random
@@ -50,7 +49,7 @@ class SystemUnderTest:
 
     def rows(self, statement: str, **values: Any) -> list[Any]:
         """Query the database directly, bypassing the server under test."""
-        engine = inspection_engine(self.url)
+        engine = inspection_engine(self.served.database_url)
         with engine.connect() as connection:
             return list(connection.execute(text(statement), values))
 
@@ -65,23 +64,16 @@ def system(
     folder: Path,
     *,
     seed: int,
-    workers: int = 2,
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[SystemUnderTest]:
     """Start a migrated database and a server. Raise Unavailable if there is no database."""
     folder.mkdir(parents=True, exist_ok=True)
-    server = None if backend == "sqlite" else start(backend, folder / backend)
-    served = None
-    try:
-        url = server.create_database(DATABASE) if server else f"sqlite:///{folder / 'restante.db'}"
-        wanted = {"RESTANTE_INSTANCE": str(folder / "instance"), **(settings or {})}
-        RestanteCommand(url, settings=wanted).upgrade()
-        processes = 1 if server is None else workers
-        served = LiveServer(url, log=folder / "serve.log", workers=processes, settings=wanted)
-        served.wait_until_ready()
-        yield SystemUnderTest(backend, folder, url, served, server, random.Random(seed))
-    finally:
-        if served is not None:
-            served.process.kill_group()
-        if server is not None:
-            server.kill()
+    with ExitStack() as stack:
+        server = url = None
+        if backend != "sqlite":
+            server = start(backend, folder / backend)
+            stack.callback(server.kill)
+            url = server.create_database(DATABASE)
+            RestanteCommand(url).upgrade()
+        with LiveServer.in_folder(folder, url, workers=2, settings=settings) as served:
+            yield SystemUnderTest(backend, folder, served, server, random.Random(seed))

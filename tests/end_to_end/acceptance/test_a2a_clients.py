@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,7 @@ from tests.end_to_end.acceptance.a2a_setup import (
     submit,
     wait_for_output,
 )
-from tests.end_to_end.acceptance.deployment import Deployment
+from tests.support.deployment import Deployment
 from tests.support.processes import Process
 from tests.support.programs.a2a_clients.clients import (
     CallFailed,
@@ -49,11 +48,7 @@ def agent(server: Deployment, tmp_path_factory: pytest.TempPathFactory) -> Itera
 @pytest.fixture(params=[PythonClient, JavaScriptClient], ids=["python", "javascript"])
 def client(request: pytest.FixtureRequest, server: Deployment, tmp_path: Path) -> OfficialClient:
     """A client for a new caller, which has no tasks yet."""
-    return connect(request.param, server, add_caller(server, "agent:p:publish"), tmp_path)
-
-
-def add_caller(server: Deployment, grant: str) -> Json:
-    return server.add_agent(f"caller-{uuid.uuid4().hex}", grants=[grant])
+    return connect(request.param, server, server.add_agent(grants=["agent:p:publish"]), tmp_path)
 
 
 def send(client: OfficialClient, text: str, **fields: str) -> Json:
@@ -190,12 +185,12 @@ def test_other_callers_cannot_see_or_send(
     client: OfficialClient, server: Deployment, tmp_path: Path
 ) -> None:
     task = send(client, "private")
-    other = connect(type(client), server, add_caller(server, "agent:p:publish"), tmp_path)
+    other = connect(type(client), server, server.add_agent(grants=["agent:p:publish"]), tmp_path)
     assert "TaskNotFoundError" in catch_error(other, "GetTask", id=task["id"]).types
-    reader = connect(type(client), server, add_caller(server, "agent:p:read"), tmp_path)
+    reader = connect(type(client), server, server.add_agent(grants=["agent:p:read"]), tmp_path)
     assert "403" in catch_error(reader, "SendMessage", message=build_message("hi")).message
 
 
 def test_agent_without_a2a_has_no_card(client: OfficialClient, server: Deployment) -> None:
-    url = client.url.replace(server.agent["agent_id"], client.client_id)
+    url = client.url.replace(server.agent.id, client.client_id)
     assert "404" in catch_error(replace(client, url=url), "GetAgentCard").message

@@ -15,7 +15,7 @@ from tests.end_to_end.acceptance.a2a_setup import (
     turn_on_a2a,
     wait_for_output,
 )
-from tests.end_to_end.acceptance.conftest import SetUp
+from tests.support.deployment import Deploy
 from tests.support.programs.a2a_clients.clients import PythonClient
 
 pytestmark = pytest.mark.long_simulation(reason="kills the server and the agent during a task")
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.long_simulation(reason="kills the server and the agent 
     ],
 )
 def test_task_survives_sigkill_of_the_server_and_the_agent(
-    deploy: SetUp, tmp_path: Path, next_folder: str, lease_seconds: int
+    deploy: Deploy, tmp_path: Path, next_folder: str, lease_seconds: int
 ) -> None:
     server = deploy(workers=2)
     turn_on_a2a(server)

@@ -22,8 +22,8 @@ from restante.models.notifications import OpenStream
 from restante.storage.loading import count_rows
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request, get_state
 from tests.end_to_end.acceptance.a2a_setup import serve_a2a, start_agent
-from tests.end_to_end.acceptance.deployment import Deployment, fetch_token
 from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx
+from tests.support.deployment import Deployment
 from tests.support.ports import free_port
 from tests.support.programs.a2a_clients.install import HERE
 from tests.support.programs.pypi import install_environment
@@ -43,8 +43,7 @@ def server(tmp_path: Path) -> Iterator[Deployment]:
 
 @pytest.fixture
 def token(server: Deployment) -> str:
-    caller = server.add_agent("caller", grants=["agent:p:publish"])
-    return fetch_token(server.served.url, caller, scope="agent:p:publish")
+    return server.add_agent(grants=["agent:p:publish"]).token
 
 
 def send(
@@ -52,7 +51,7 @@ def send(
 ) -> AbstractContextManager[httpx.Response]:
     return http.stream(
         "POST",
-        f"/a2a/{server.agent['agent_id']}",
+        f"/a2a/{server.agent.id}",
         json=build_request("SendMessage", message=build_message(text)),
         headers={**HEADERS, "Authorization": f"Bearer {token}"},
     )
@@ -76,7 +75,7 @@ def test_client_completes_a_call(
     server: Deployment, token: str, *, lock: str, client: str, text: str, expected: str
 ) -> None:
     python = skip_if_unavailable(lambda: install_environment(f"a2a-{lock}", HERE / f"{lock}.lock"))
-    url = f"{server.served.url}/a2a/{server.agent['agent_id']}"
+    url = f"{server.served.url}/a2a/{server.agent.id}"
     output = subprocess.check_output(
         [python, "-P", HERE / f"call_{client}.py", url, text],
         env={**os.environ, "TOKEN": token},
@@ -111,7 +110,7 @@ def test_wait_ends_when_the_caller_leaves_or_the_server_stops(
     server: Deployment, token: str
 ) -> None:
     def count_streams() -> int:
-        return server.database.run(
+        return server.served.database.run(
             lambda session: count_rows(session, OpenStream.__table__.select())
         )
 

@@ -8,9 +8,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.end_to_end.acceptance.conftest import SetUp
-from tests.end_to_end.acceptance.deployment import call
 from tests.end_to_end.acceptance.test_sources import run_agent
+from tests.support.deployment import Deploy
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian
@@ -30,10 +29,10 @@ ALERT = {
 
 
 def test_repeated_alert_leaves_one_firing_event_and_its_resolution(
-    deploy: SetUp, tmp_path: Path
+    deploy: Deploy, tmp_path: Path
 ) -> None:
     def count(outcome: str) -> int:
-        deliveries = call(f"{sources}/{source['source_id']}", token)[1]["deliveries"]
+        deliveries = admin.get(f"admin/sources/{source['source_id']}").json["deliveries"]
         return int(deliveries[outcome]["count"])
 
     def report(**changes: object) -> None:
@@ -41,11 +40,11 @@ def test_repeated_alert_leaves_one_firing_event_and_its_resolution(
         httpx.post(url, json=[ALERT | changes], trust_env=False, timeout=60).raise_for_status()
 
     program, served, port = skip_if_unavailable(debian.alertmanager), deploy(), free_port()
-    token = served.token(served.administrator(("tenant:sources:write", "tenant:events:publish")))
-    sources = f"{served.served.url}/api/v1/admin/sources"
+    admin = served.add_service("tenant:sources:write", "tenant:events:publish")
     wanted = {"name": "alerts", "project": "p", "recipients": ["a"], "scheme": "alertmanager"}
-    status, source = call(sources, token, {**wanted, "secret": TOKEN})
-    assert status == 201, source
+    response = admin.post("admin/sources", {**wanted, "secret": TOKEN})
+    assert response.status_code == 201, response.text
+    source = response.json
     webhook = {
         "url": source["url"],
         "http_config": {"authorization": {"credentials": TOKEN}},

@@ -12,9 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.end_to_end.acceptance.conftest import SetUp
-from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.support.browsing import Page, browse
+from tests.support.deployment import Deploy, Deployment
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
@@ -66,30 +65,27 @@ def make_page(deployment: Deployment, ticket: str = "") -> Page:
     return Page(
         SCRIPT
         % {
-            "address": json.dumps(deployment.address("subscribe").removesuffix("/subscribe")),
-            "token": json.dumps(deployment.token(deployment.agent)),
+            "address": json.dumps(f"{deployment.served.url}/api/v1/agents/{deployment.agent.id}"),
+            "token": json.dumps(deployment.agent.token),
             "ticket": json.dumps(ticket),
         }
     )
 
 
 def create_ticket(deployment: Deployment) -> str:
-    status, body = call(
-        deployment.address("subscribe-tickets"), deployment.token(deployment.agent), {}
-    )
-    assert status == 201
-    return str(body["ticket"])
+    response = deployment.agent.post("A/subscribe-tickets", {})
+    assert response.status_code == 201
+    return str(response.json["ticket"])
 
 
 def test_allowed_origin_receives_stream_until_revoked(
-    deploy: SetUp, show: Callable[[Page], None]
+    deploy: Deploy, show: Callable[[Page], None]
 ) -> None:
     deployment = deploy(workers=2, RESTANTE_HEARTBEAT_SECONDS="1")
     page = make_page(deployment)
-    admin = deployment.token(deployment.administrator())
-    settings = f"{deployment.served.url}/api/v1/admin/tenant"
-    status, body = call(settings, admin, {"allowed_origins": [page.origin]}, method="PATCH")
-    assert status == 200, body
+    admin = deployment.add_service()
+    changed = admin.call("PATCH", "admin/tenant", json={"allowed_origins": [page.origin]})
+    assert changed.status_code == 200, changed.text
     show(page)
     assert page.wait_for("stats") == [200, 0, True]
     over = page.wait_for("over")
@@ -100,15 +96,16 @@ def test_allowed_origin_receives_stream_until_revoked(
     assert page.wait_for("ready")["claimable"] == 0
     deployment.publish()
     assert page.wait_for("inbox_updated") == {"cursor_hint": 1}
-    disable = f"{deployment.served.url}/api/v1/admin/agents/{deployment.agent['agent_id']}/disable"
-    assert call(disable, admin, {}, method="POST")[0] == 200
+    assert admin.post(f"admin/agents/{deployment.agent.id}/disable", {}).status_code == 200
     assert page.wait_for("revoked") == {}
     # EventSource reconnects automatically, with the used ticket.
     page.wait_for("closed")
     assert "rstt_" not in deployment.served.log.read_text()
 
 
-def test_unlisted_origin_cannot_read_responses(deploy: SetUp, show: Callable[[Page], None]) -> None:
+def test_unlisted_origin_cannot_read_responses(
+    deploy: Deploy, show: Callable[[Page], None]
+) -> None:
     deployment = deploy()
     page = make_page(deployment, create_ticket(deployment))
     show(page)
@@ -118,14 +115,13 @@ def test_unlisted_origin_cannot_read_responses(deploy: SetUp, show: Callable[[Pa
     assert not page.of("ready")
 
 
-def test_ticket_is_single_use_across_workers(deploy: SetUp) -> None:
+def test_ticket_is_single_use_across_workers(deploy: Deploy) -> None:
     deployment = deploy(workers=2)
+    url = deployment.served.url + deployment.agent.address("A/subscribe")
 
     def open_one(ticket: str) -> int:
         try:
-            with urllib.request.urlopen(
-                f"{deployment.address('subscribe')}?ticket={ticket}", timeout=40
-            ) as response:
+            with urllib.request.urlopen(f"{url}?ticket={ticket}", timeout=40) as response:
                 return int(response.status)
         except urllib.error.HTTPError as error:
             return error.code
@@ -136,21 +132,16 @@ def test_ticket_is_single_use_across_workers(deploy: SetUp) -> None:
             assert statuses == [200, 401, 401, 401, 401, 401]
 
     def streams() -> int:
-        body: int = call(deployment.address("inbox/stats"), deployment.token(deployment.agent))[1][
-            "streams"
-        ]
-        return body
+        return deployment.agent.get("A/inbox/stats").json["streams"]
 
     wait_until(lambda: streams() == 0, "the streams to be missed")
     assert "rstt_" not in deployment.served.log.read_text()
 
 
-def test_gunicorn_error_log_omits_tickets(deploy: SetUp) -> None:
+def test_gunicorn_error_log_omits_tickets(deploy: Deploy) -> None:
     deployment = deploy()
     ticket = create_ticket(deployment)
-    target = (
-        f"{deployment.address('subscribe').removeprefix(deployment.served.url)}?ticket={ticket}"
-    )
+    target = f"{deployment.agent.address('A/subscribe')}?ticket={ticket}"
     for line in (f"GET {target}", f"GET\t{target} HTTP/1.1", f"G?T{target} {target} HTTP/1.1"):
         with socket.create_connection(("127.0.0.1", deployment.served.port), 20) as connection:
             connection.sendall(f"{line}\r\nHost: x\r\n\r\n".encode())

@@ -14,9 +14,9 @@ from werkzeug.serving import make_server
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
 from tests.blueprints.support.callbacks import SECRET
-from tests.end_to_end.acceptance.deployment import call, fetch_token
 from tests.support.serving import LiveServer, copy_sqlite_template
 from tests.support.waiting import wait_until
+from tests.support.world import Caller
 
 
 def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
@@ -41,8 +41,10 @@ def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
             created = agent.callbacks.create(url, SECRET, projects=["demo"], timeout_seconds=600)
         scope = "tenant:callbacks:write"
         admin = served.command.create_service("demo", "admin", scopes=(scope,))
-        approval = f"{served.url}/api/v1/admin/callbacks/{created.callback_id}/approve"
-        call(approval, fetch_token(served.url, admin, scope=scope), {"reason": "It is ours."})
+        approver = Caller(served.client, admin["client_id"], admin["client_secret"]).signed_in(
+            scope
+        )
+        approver.post(f"admin/callbacks/{created.callback_id}/approve", {"reason": "It is ours."})
         wait_until(lambda: attempts, "the demo's first event")
 
         os.killpg(served.process.pid, signal.SIGINT)

@@ -15,7 +15,7 @@ from restante.models.notifications import Node
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.deployment import Deployment, call, fetch_token
+from tests.support.deployment import Deployment
 from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.version_matrix(
@@ -32,16 +32,12 @@ def test_cursors_and_leases_survive_copy(
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     old, new = (RestanteCommand(url, settings=settings) for url in (old_url, empty_database_url))
     old.upgrade()
-    engine = make_engine(old_url, busy_seconds=5)
-    deployment = Deployment(Database(engine), None)  # type: ignore[arg-type]  # set next: SQLite has one writer
-    engine.dispose()
-    deployment.served = served = serve(old_url, settings=settings)
+    served = serve(old_url, settings=settings)
+    deployment = Deployment(served)
     for number in range(4):
         deployment.publish(payload={"n": number}, ordering_key=None if number else "k")
-    page = call(
-        deployment.address("inbox?after_cursor=0&limit=2"), deployment.token(deployment.agent)
-    )[1]
-    (held,) = deployment.claim(limit=1, lease_seconds=3_000)
+    page = deployment.agent.get("A/inbox?after_cursor=0&limit=2").json
+    (held,) = deployment.agent.claim(limit=1, lease_seconds=3_000)
 
     new.upgrade()
     beside = old.run("db", "copy", "--to", empty_database_url, "--json")
@@ -62,16 +58,13 @@ def test_cursors_and_leases_survive_copy(
     assert (again.returncode, again.stdout) == (1, "")
     assert "is not empty" in again.stderr
 
-    deployment.served = serve(empty_database_url, settings=settings)
-    token = fetch_token(deployment.served.url, deployment.agent)
-    cursor = f"after_cursor={page['next_cursor']}&epoch={page['epoch']}"
-    status, rest = call(deployment.address(f"inbox?{cursor}"), token)
-    assert status == 200
-    assert [e["sequence_number"] for e in rest["events"]] == [3, 4]
+    deployment.renew_tokens(serve(empty_database_url, settings=settings))
+    rest = deployment.agent.get(f"A/inbox?after_cursor={page['next_cursor']}&epoch={page['epoch']}")
+    assert rest.status_code == 200
+    assert [e["sequence_number"] for e in rest.json["events"]] == [3, 4]
     order = {"claim_generation": held["claim_generation"], "result": {"ok": True}}
-    status, result = call(deployment.address(f"inbox/{held['event_id']}/ack"), token, order)
-    assert (status, result["status"]) == (200, "completed")
-    deployment.tokens.clear()
+    acked = deployment.agent.post(f"A/inbox/{held['event_id']}/ack", order)
+    assert (acked.status_code, acked.json["status"]) == (200, "completed")
     assert deployment.publish()["sequence_number"] == 5
 
 

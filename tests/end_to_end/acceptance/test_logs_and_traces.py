@@ -6,11 +6,9 @@ import json
 import socket
 import sqlite3
 import threading
-import urllib.error
-import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -19,10 +17,11 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from sqlalchemy.engine import make_url
 
-from tests.end_to_end.acceptance.conftest import Serve, upgraded
-from tests.end_to_end.acceptance.deployment import Deployment, call, fetch_token
-from tests.support.serving import SECRET_KEY
+from tests.support.deployment import Deployment
+from tests.support.http_client import bearer
+from tests.support.serving import SECRET_KEY, Serve
 from tests.support.waiting import wait_until
+from tests.support.world import ALL_VERBS, verbs
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 MARK = "pl4nted"
@@ -71,16 +70,6 @@ def collector() -> Iterator[Collector]:
     one.server.server_close()
 
 
-def post_raw(url: str, body: bytes, **fields: str) -> int:
-    """POST raw bytes and return the status."""
-    request = urllib.request.Request(url, body, fields)
-    try:
-        with urllib.request.urlopen(request, timeout=20) as response:
-            return int(response.status)
-    except urllib.error.HTTPError as error:
-        return error.code
-
-
 @contextmanager
 def renamed(database_url: str, table: str) -> Iterator[None]:
     """Rename a table temporarily, so that queries on it fail."""
@@ -103,45 +92,36 @@ def send_malformed_request(port: int) -> None:
 
 def send_marked_requests(deployment: Deployment) -> list[str]:
     """Send valid and invalid requests with marked content, and return the secrets used."""
-    url = deployment.served.url
-    token, asks = deployment.token(deployment.agent), f"{url}/api/v1/events"
+    agent, producer, anonymous = deployment.agent, deployment.producer, deployment.served.client
     fields = {"payload": {"type": MARK, "text": MARK}, "correlation_id": MARK, "ordering_key": MARK}
     for _ in range(3):
         deployment.publish(**fields)
-    (event,) = deployment.claim()
-    at = deployment.address(f"inbox/{event['event_id']}")
+    (event,) = agent.claim()
+    at = f"A/inbox/{event['event_id']}"
     failure = {"code": MARK, "message": MARK, "outcome": "failed"}
     generation = {"claim_generation": event["claim_generation"]}
-    call(f"{at}/renew", token, {**generation, "progress": {"text": MARK}})
-    call(f"{at}/release", token, {**generation, "error": failure, "delay_seconds": 0})
-    (event,) = deployment.claim()
-    at = deployment.address(f"inbox/{event['event_id']}")
-    call(f"{at}/reject", token, {"claim_generation": event["claim_generation"], "reason": MARK})
-    call(f"{at}/ack", token, {"claim_generation": 99, "result": {"text": MARK}})
-    call(deployment.address(f"memory/p/{MARK}"), token, {"value": MARK}, method="PUT")
-    call(f"{asks}?{MARK}={MARK}", token)
-    call(asks, deployment.token(deployment.producer), {MARK: MARK})
-    bearer = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-    post_raw(asks, f'{{"payload": {MARK}'.encode(), **bearer)
-    post_raw(asks, b"{}", **{**bearer, "Authorization": f"Bearer {MARK}"})
-    post_raw(
-        asks, b"{}", **{**bearer, "Idempotency-Key": f"{MARK} \u00e4".encode().decode("latin-1")}
+    agent.post(f"{at}/renew", {**generation, "progress": {"text": MARK}})
+    agent.post(f"{at}/release", {**generation, "error": failure, "delay_seconds": 0})
+    (event,) = agent.claim()
+    at = f"A/inbox/{event['event_id']}"
+    agent.post(f"{at}/reject", {"claim_generation": event["claim_generation"], "reason": MARK})
+    agent.post(f"{at}/ack", {"claim_generation": 99, "result": {"text": MARK}})
+    agent.call("PUT", f"A/memory/p/{MARK}", json={"value": MARK})
+    agent.get(f"events?{MARK}={MARK}")
+    producer.post("events", {MARK: MARK})
+    agent.post("events", data=f'{{"payload": {MARK}', content_type="application/json")
+    agent.post("events", {}, headers=bearer(MARK))
+    agent.post(
+        "events", {}, headers={"Idempotency-Key": f"{MARK} \u00e4".encode().decode("latin-1")}
     )
-    wrong = {**deployment.agent, "client_secret": f"{MARK}-secret"}
-    with pytest.raises(urllib.error.HTTPError):
-        fetch_token(url, wrong)
+    assert replace(agent, secret=f"{MARK}-secret").request_token().status_code == 401
     secret = f"whsec_{MARK}{'x' * 32}"
     hook = {"url": f"https://{MARK}.example.com/?k={MARK}", "secret": secret, "mode": "notify"}
-    call(deployment.address("callbacks"), token, hook)
-    post_raw(f"{url}/sign-in/{MARK}", b"csrf=")
-    post_raw(f"{url}/{MARK}?ticket={MARK}", b"")
+    agent.post("A/callbacks", hook)
+    anonymous.post(f"/sign-in/{MARK}", data={"csrf": ""})
+    anonymous.post(f"/{MARK}?ticket={MARK}")
     send_malformed_request(deployment.served.port)
-    return [
-        SECRET_KEY,
-        deployment.agent["client_secret"],
-        deployment.producer["client_secret"],
-        *deployment.tokens.values(),
-    ]
+    return [SECRET_KEY, agent.secret, agent.token, producer.secret, producer.token]
 
 
 def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
@@ -155,23 +135,13 @@ def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
         "OTEL_EXPORTER_OTLP_ENDPOINT": collector.url,
         "OTEL_BSP_SCHEDULE_DELAY": "100",
     }
-    one = Deployment(upgraded(url), serve(url, settings=settings))
-    scope = " ".join(
-        f"agent:p:{verb}" for verb in ("read", "claim", "memory", "callback", "publish")
-    )
-    one.agent = one.add_agent("busy", grants=scope.split())
-    one.tokens[one.agent["client_id"]] = fetch_token(one.served.url, one.agent, scope=scope)
+    one = Deployment(serve(url, settings=settings), grants=verbs("p", *ALL_VERBS, "callback"))
     secrets = send_marked_requests(one)
     first = one.publish()
     # Cause a server error. Its traceback must not contain bound values.
     with renamed(url, "restante_event_content"):
-        body = {"recipients": [one.agent["agent_id"]], "project": "p", "type": "t"}
-        status, problem = call(
-            f"{one.served.url}/api/v1/events",
-            one.token(one.producer),
-            {**body, "payload": {"text": MARK}},
-        )
-        assert status == 500
+        problem = one.producer.post("events", one.build_event(payload={"text": MARK}))
+        assert problem.status_code == 500
     wait_until(lambda: len(collector.spans()) > 10, "spans at the collector")
     assert one.served.stop() == 0
 
@@ -181,12 +151,12 @@ def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
     assert [line for line in lines if line["logger"] == "gunicorn.error"]
     requests = [line for line in lines if line["tag"] == "request"]
     published = next(line for line in requests if line.get("events") == first["event_id"])
-    assert published["service"] == one.producer["agent_id"]
+    assert published["service"] == one.producer.id
     assert published["tenant"].startswith("ten_")
     assert len(published["request_id"]) == 32
-    assert any(line.get("agent") == one.agent["agent_id"] for line in requests)
+    assert any(line.get("agent") == one.agent.id for line in requests)
     (failed,) = [line for line in lines if line["tag"] == "request_failed"]
-    assert failed["request_id"] == problem["request_id"]
+    assert failed["request_id"] == problem.json["request_id"]
     assert "no such table" in failed["error"]
     spans = collector.spans()
     assert "POST /api/v1/events" in {span.name for span in spans}

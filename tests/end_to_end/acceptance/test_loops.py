@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.end_to_end.acceptance.conftest import SetUp
-from tests.end_to_end.acceptance.deployment import Deployment, fetch_token
+from tests.support.deployment import Deploy, Deployment
 from tests.support.workers import Connection, connect_to_each
+from tests.support.world import Caller
 
 pytestmark = [
     pytest.mark.long_simulation(reason="lets a ring of agents run until it stops"),
@@ -36,16 +36,16 @@ class Ring:
 
     deployment: Deployment
     workers: list[Connection]
-    agents: dict[str, dict[str, Any]]
-    admin: dict[str, Any]
+    agents: dict[str, Caller]
+    admin: Caller
     published: dict[str, str] = field(default_factory=dict)
     handled: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
 
     def request(
-        self, worker: Connection, client: dict[str, Any], method: str, path: str, body: Any = None
+        self, worker: Connection, client: Caller, method: str, path: str, body: Any = None
     ) -> None:
         headers = {
-            "Authorization": f"Bearer {self.deployment.token(client)}",
+            "Authorization": f"Bearer {client.token}",
             "Content-Type": "application/json",
         }
         if path.endswith("/turn"):
@@ -58,7 +58,7 @@ class Ring:
         return read_response(worker)
 
     def path(self, name: str, rest: str) -> str:
-        return f"agents/{self.agents[name]['agent_id']}/{rest}"
+        return f"agents/{self.agents[name].id}/{rest}"
 
     def configure(self, path: str, **settings: Any) -> None:
         self.call(self.workers[0], self.admin, "PATCH", f"admin/{path}", settings)
@@ -121,14 +121,10 @@ def read_response(worker: Connection) -> dict[str, Any]:
 
 def start_ring(first: Deployment, workers: list[Connection]) -> Ring:
     """Create a ring in a new tenant of the server, and give its first agent the initial events."""
-    deployment = Deployment(first.database, first.served, listeners=first.listeners)
+    deployment = Deployment(first.served)
     grants = [f"agent:p:{action}" for action in ("read", "claim", "publish")]
     agents = {name: deployment.add_agent(name, grants=grants) for name in NAMES}
-    for agent in agents.values():
-        deployment.tokens[agent["client_id"]] = fetch_token(
-            deployment.served.url, agent, scope=" ".join(grants)
-        )
-    ring = Ring(deployment, workers, agents, deployment.administrator())
+    ring = Ring(deployment, workers, agents, deployment.add_service())
     ring.configure("projects/p", max_hops=MAX_HOPS)
     for _ in range(CHAINS):
         event = deployment.publish(recipients=[NAMES[0]])
@@ -136,7 +132,7 @@ def start_ring(first: Deployment, workers: list[Connection]) -> Ring:
     return ring
 
 
-def test_ring_of_agents_stops_at_the_limit_and_loses_nothing(deploy: SetUp) -> None:
+def test_ring_of_agents_stops_at_the_limit_and_loses_nothing(deploy: Deploy) -> None:
     """The three cases share one server, because starting it takes longer than they do."""
     first = deploy(workers=2)
     workers = connect_to_each(first.served)
@@ -158,7 +154,7 @@ def check_loop_limit(ring: Ring, parent: str) -> None:
 
 
 def check_throttle(ring: Ring) -> None:
-    paths = [f"agents/{agent['agent_id']}" for agent in ring.agents.values()]
+    paths = [f"agents/{agent.id}" for agent in ring.agents.values()]
     for path in paths:
         ring.configure(path, max_claims_per_hour=MAX_CLAIMS)
     assert set(ring.run("none")) == {"throttled"}
@@ -170,5 +166,6 @@ def check_throttle(ring: Ring) -> None:
     for path in paths:
         ring.configure(path, max_claims_per_hour=MAX_CLAIMS + 1)
     stream.wait_for("inbox_updated")
+    stream.close()
     assert set(ring.run("none")) == {"throttled"}
     assert ring.count_statuses() == {"completed": 3 * (MAX_CLAIMS + 1), "pending": CHAINS}

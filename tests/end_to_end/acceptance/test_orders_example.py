@@ -23,8 +23,7 @@ from restante.accounts.projects import create_project
 from restante.errors import IdempotencyKeyReused
 from restante.inbox import message, producer_of, publish
 from restante_agent import Agent, Client
-from tests.end_to_end.acceptance.conftest import SetUp
-from tests.end_to_end.acceptance.deployment import Deployment
+from tests.support.deployment import Deploy, Deployment
 from tests.support.paths import ROOT
 from tests.support.serving import LiveServer
 
@@ -60,15 +59,15 @@ class OrdersExample:
             "request": f"purchase-{number}",
             "customer": "Mina",
             "wanted": {"mug": 1, "tea": 2},
-            "service": self.deployment.producer["client_id"],
-            "mailer": self.deployment.agent["agent_id"],
+            "service": self.deployment.producer.id,
+            "mailer": self.deployment.agent.id,
         }
         return shop.place_order(session, number, **(defaults | overrides))
 
     def work(self, handle: Any = None) -> None:
         """Run the agent until its inbox is empty."""
         who = self.deployment.agent
-        with Client(self.deployment.served.url, who["client_id"], who["client_secret"]) as client:
+        with Client(self.deployment.served.url, who.id, who.secret) as client:
             handle = handle or mailer.make_handler(sessionmaker(self.mails))
             Agent(client, handle, state_dir=self.folder).run(until_empty=True)
 
@@ -82,10 +81,11 @@ class OrdersExample:
 
 
 @pytest.fixture
-def example(deploy: SetUp, backend: str, tmp_path: Path) -> Iterator[OrdersExample]:
+def example(deploy: Deploy, backend: str, tmp_path: Path) -> Iterator[OrdersExample]:
     made = deploy()
     served: LiveServer = made.served
-    made.database.run(lambda s: create_project(s, made._tenant.id, "shop"))
+    served.database.run(lambda s: create_project(s, made.tenant.id, "shop"))
+    made.renew_tokens()
     url = make_url(served.database_url)
     if backend != "sqlite":
         url = url.set(drivername="mysql+pymysql")
@@ -132,7 +132,7 @@ def test_redelivered_event_sends_only_one_email(example: OrdersExample) -> None:
     """The mailer stops after it accepts the email and before it acks the event."""
     with Session(example.engine) as session, session.begin():
         example.order(session)
-    (event,) = example.deployment.claim(lease_seconds=600)
+    (event,) = example.deployment.agent.claim(lease_seconds=600)
     with Session(example.mails) as session:
         assert mailer.accept(session, event["payload"])
     results: list[dict[str, Any]] = []
@@ -143,7 +143,7 @@ def test_redelivered_event_sends_only_one_email(example: OrdersExample) -> None:
         return results[-1]
 
     who = example.deployment.agent
-    with Client(example.deployment.served.url, who["client_id"], who["client_secret"]) as client:
+    with Client(example.deployment.served.url, who.id, who.secret) as client:
         client.release(event["event_id"], event["claim_generation"])
     example.work(watched)
     assert results == [{"work_id": "order-103-ack", "duplicate": True}]
@@ -156,7 +156,7 @@ def test_reused_idempotency_key_with_new_payload_is_rejected(example: OrdersExam
     with Session(example.engine) as session, session.begin():
         example.order(session)
     changed = message(
-        [example.deployment.agent["agent_id"]],
+        [example.deployment.agent.id],
         project="shop",
         type="order_received",
         correlation_id="order-103",
@@ -164,7 +164,7 @@ def test_reused_idempotency_key_with_new_payload_is_rejected(example: OrdersExam
         payload={"work_id": "order-103-ack", "total": "31.00"},
     )
     with Session(example.engine) as session, pytest.raises(IdempotencyKeyReused):
-        publish(session, producer_of(session, example.deployment.producer["client_id"]), [changed])
+        publish(session, producer_of(session, example.deployment.producer.id), [changed])
     example.work()
     assert example.sent() == 1
 
@@ -172,7 +172,7 @@ def test_reused_idempotency_key_with_new_payload_is_rejected(example: OrdersExam
 def test_warehouse_refuses_stale_fences_and_repeated_work(example: OrdersExample) -> None:
     warehouse.WarehouseBase.metadata.create_all(example.mails)
     sessions, who = sessionmaker(example.mails), example.deployment.agent
-    route = {"service": example.deployment.producer["client_id"], "warehouse": who["agent_id"]}
+    route = {"service": example.deployment.producer.id, "warehouse": who.id}
     with Session(example.engine) as session, session.begin():
         shop.change_address(session, 103, "Old Street", request="move-1", **route)
         shop.change_address(session, 103, "New Street", request="move-2", **route)
@@ -181,10 +181,10 @@ def test_warehouse_refuses_stale_fences_and_repeated_work(example: OrdersExample
         with sessions.begin() as session:
             return warehouse.set_address(session, event["payload"] | changes, event["fence"])
 
-    with Client(example.deployment.served.url, who["client_id"], who["client_secret"]) as client:
-        (stalled,) = example.deployment.claim(lease_seconds=600)
+    with Client(example.deployment.served.url, who.id, who.secret) as client:
+        (stalled,) = example.deployment.agent.claim(lease_seconds=600)
         client.reject(stalled["event_id"], stalled["claim_generation"], reason="stalled")
-        (newer,) = example.deployment.claim(lease_seconds=600)
+        (newer,) = example.deployment.agent.claim(lease_seconds=600)
         assert [write(newer), write(newer)] == [True, False]
         with pytest.raises(warehouse.ConflictingChange):
             write(newer, address="Other Street")

@@ -20,10 +20,9 @@ import pytest
 import trustme
 
 from restante_agent import Client
-from tests.end_to_end.acceptance.conftest import upgraded
-from tests.end_to_end.acceptance.deployment import Deployment
 from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy, Traefik
 from tests.end_to_end.acceptance.test_sources import SECRET, GitHub
+from tests.support.deployment import Deployment
 from tests.support.listening import Listener
 from tests.support.ports import free_port
 from tests.support.programs.octokit import sign_with_octokit
@@ -159,25 +158,13 @@ def server_and_port(
     """Yield a server and the proxy port that its public URL names."""
     url, port, folder = migrated_on("sqlite"), free_port(), tmp_path_factory.mktemp("served")
     settings = {
-        "RESTANTE_INSTANCE": str(folder / "instance"),
         "RESTANTE_TRUSTED_PROXIES": "1",
         "RESTANTE_PUBLIC_URL": f"https://localhost:{port}",
     }
-    served = LiveServer(url, log=folder / "log", settings=settings)
-    try:
-        served.wait_until_ready()
-        one = Deployment(upgraded(url), served)
+    with LiveServer.in_folder(folder, url, settings=settings) as served:
+        one = Deployment(served)
         yield one, port
         one.close()
-        one.database.engine.dispose()
-    finally:
-        served.process.kill_group()
-
-
-def listen(deployment: Deployment, proxy: Proxy, tls: ssl.SSLContext) -> Listener:
-    address = deployment.address("subscribe", url=proxy.url)
-    deployment.listeners.append(Listener(address, deployment.token(deployment.agent), tls=tls))
-    return deployment.listeners[-1]
 
 
 def test_stream_and_doctor_work_through_proxy(
@@ -191,7 +178,7 @@ def test_stream_and_doctor_work_through_proxy(
     one, port = server_and_port
     proxy = start_proxy(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
-    listener = listen(one, proxy, tls)
+    listener = one.listen(url=proxy.url, tls=tls)
     listener.wait_for("ready")
     listener.wait_for_ring(one.publish()["sequence_number"])
     trusted = tmp_path / "ca.pem"
@@ -199,8 +186,8 @@ def test_stream_and_doctor_work_through_proxy(
     settings = {
         **one.served.settings,
         "SSL_CERT_FILE": str(trusted),
-        "RESTANTE_CLIENT_ID": one.agent["client_id"],
-        "RESTANTE_CLIENT_SECRET": one.agent["client_secret"],
+        "RESTANTE_CLIENT_ID": one.agent.id,
+        "RESTANTE_CLIENT_SECRET": one.agent.secret,
     }
     command = RestanteCommand(one.served.database_url, settings=settings)
     found = command.json("doctor", "--url", proxy.url)["findings"]
@@ -219,11 +206,11 @@ def test_signed_requests_work_through_proxy(
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
     authority.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
     agent = one.add_agent(
-        uuid4().hex, grants=("agent:p:read", "agent:p:claim", "agent:p:memory", "agent:p:publish")
+        grants=("agent:p:read", "agent:p:claim", "agent:p:memory", "agent:p:publish")
     )
-    login = (proxy.url, agent["client_id"], agent["client_secret"])
+    login = (proxy.url, agent.id, agent.secret)
     with Client(*login, sign=True, state_dir=tmp_path, ca_file=trusted) as client:
-        client.publish(agent["client_id"], {})
+        client.publish(agent.id, {})
         (event,) = client.claim().events
         assert event.producer.signed
         for key in ("a/b", "a b~é?#%;:@+", "заметки/1"):
@@ -280,9 +267,7 @@ def test_deliveries_wait_for_a_server_that_restarts(
     one, port = server_and_port
     proxy = start_proxy(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
-    for agent in [
-        one.add_agent(uuid4().hex) for _ in range(5)
-    ] * 8:  # Draining takes its full time.
+    for agent in [one.add_agent() for _ in range(5)] * 8:  # Draining takes its full time.
         one.listen(agent=agent).wait_for("ready")
     accepted, duplicates = github.count("accepted"), github.count("duplicate")
     sent: list[Future[int]] = []
@@ -305,7 +290,7 @@ def test_proxy_reload_closes_streams_after_grace_period(
     one, port = server_and_port
     proxy = start_proxy(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
-    listener = listen(one, proxy, tls)
+    listener = one.listen(url=proxy.url, tls=tls)
     listener.wait_for("ready")
     proxy.reload()
     wait_until(lambda: "x-generation" in head(proxy.url, "/problems", tls), "the new settings")
@@ -314,7 +299,7 @@ def test_proxy_reload_closes_streams_after_grace_period(
 
     def reconnect() -> Listener | None:
         """None: one of the old processes has taken it, which had not heard of the new settings yet."""
-        again = listen(one, proxy, tls)
+        again = one.listen(url=proxy.url, tls=tls)
         again.wait_for("ready")
         return again if "x-generation" in again.head.lower() else None
 

@@ -18,11 +18,10 @@ from restante.models.schedules import Schedule
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.conftest import Serve
 from tests.restante.schedules.helpers import add_schedule, list_origins, set_clock
 from tests.support.factories import Tenant, make_tenant
 from tests.support.paths import ROOT
-from tests.support.serving import RestanteProcess, environment
+from tests.support.serving import RestanteProcess, Serve, environment
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(

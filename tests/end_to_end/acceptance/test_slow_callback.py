@@ -17,13 +17,14 @@ from werkzeug.serving import make_server
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
 from tests.blueprints.support.callbacks import SECRET
-from tests.end_to_end.acceptance.deployment import call, fetch_token
+from tests.support.deployment import Deployment
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
+from tests.support.world import verbs
 
 PASSWORD = "the-gateways-password"
 CREDENTIAL = base64.b64encode(f"restante:{PASSWORD}".encode()).decode()
@@ -83,12 +84,6 @@ def test_handler_that_takes_45_seconds_runs_once(
         assert not delivery.wait_stopped(45)
         return "done"
 
-    command = RestanteCommand(migrated_database_url)
-    tenant = command.create_tenant("acme")
-    command.create_project(tenant, "main")
-    grants = tuple(f"agent:main:{verb}" for verb in ("read", "claim", "publish", "callback"))
-    agent = command.create_agent(tenant, "slow", grants=grants)
-    admin = command.create_service(tenant, "admin", scopes=("tenant:callbacks:write",))
     with serve_behind_caddy(tmp_path, handle) as port:
         settings = {
             "RESTANTE_EGRESS_ALLOW": f"localhost:{port}",
@@ -99,20 +94,17 @@ def test_handler_that_takes_45_seconds_runs_once(
             serve(migrated_database_url, settings=settings),
             f"https://localhost:{port}/hook",
         )
-        token = fetch_token(served.url, agent, scope=" ".join(grants))
-        api = f"{served.url}/api/v1"
+        deployment = Deployment(served, grants=verbs("p", "read", "claim", "publish", "callback"))
+        agent, admin = deployment.agent, deployment.add_service("tenant:callbacks:write")
         body = {"url": url, "secret": SECRET, "mode": "deliver"}
-        assert "HTTP 401" in call(f"{api}/agents/me/callbacks", token, body)[1]["detail"]
+        assert "HTTP 401" in agent.post("agents/me/callbacks", body).json["detail"]
         headers = {"Authorization": f"Basic {CREDENTIAL}"}
-        _, created = call(f"{api}/agents/me/callbacks", token, {**body, "headers": headers})
-        approval = f"{api}/admin/callbacks/{created['callback_id']}/approve"
-        admin_token = fetch_token(served.url, admin, scope="tenant:callbacks:write")
-        assert call(approval, admin_token, {"reason": "It is ours."})[1]["status"] == "active"
+        created = agent.post("agents/me/callbacks", {**body, "headers": headers}).json
+        approval = f"admin/callbacks/{created['callback_id']}/approve"
+        assert admin.post(approval, {"reason": "It is ours."}).json["status"] == "active"
 
-        with Client(
-            served.url, client_id=agent["client_id"], client_secret=agent["client_secret"]
-        ) as client:
-            event_ids = [client.publish("slow", {}, type="task").event_id for _ in range(3)]
+        with Client(served.url, client_id=agent.id, client_secret=agent.secret) as client:
+            event_ids = [client.publish("a", {}, type="task").event_id for _ in range(3)]
 
             def list_results() -> list[object]:
                 return [client.receipts.get(event_id).result for event_id in event_ids]

@@ -14,8 +14,7 @@ import httpx
 
 from restante_agent import Agent, Client
 from tests.end_to_end.acceptance import github_bodies
-from tests.end_to_end.acceptance.conftest import SetUp
-from tests.end_to_end.acceptance.deployment import Deployment, call
+from tests.support.deployment import Deploy, Deployment
 from tests.support.programs.octokit import sign_with_octokit
 from tests.support.waiting import wait_until
 
@@ -27,14 +26,12 @@ class GitHub:
 
     def __init__(self, deployment: Deployment, tls: ssl.SSLContext | None = None) -> None:
         self.tls = tls or ssl.create_default_context()
-        scopes = ("tenant:sources:write", "tenant:events:publish")
-        self.token = deployment.token(deployment.administrator(scopes))
-        sources = f"{deployment.served.url}/api/v1/admin/sources"
+        self.admin = deployment.add_service("tenant:sources:write", "tenant:events:publish")
         wanted = {"name": "github", "project": "p", "recipients": ["a"], "scheme": "github"}
-        status, created = call(sources, self.token, {**wanted, "secret": SECRET})
-        assert status == 201, created
+        response = self.admin.post("admin/sources", {**wanted, "secret": SECRET})
+        assert response.status_code == 201, response.text
+        created = response.json
         self.source_id, self.url = created["source_id"], created["url"]
-        self.admin_url = f"{sources}/{self.source_id}"
 
     def deliver(self, name: str, content: Any, signature: str) -> int:
         headers = {"X-GitHub-Event": name, "X-Hub-Signature-256": signature}
@@ -42,21 +39,20 @@ class GitHub:
             return client.post(self.url, content=content, headers=headers).status_code
 
     def count(self, outcome: str) -> int:
-        return int(call(self.admin_url, self.token)[1]["deliveries"][outcome]["count"])
+        source = self.admin.get(f"admin/sources/{self.source_id}").json
+        return int(source["deliveries"][outcome]["count"])
 
 
 def run_agent(deployment: Deployment, folder: Path) -> list[Any]:
     """Start the agent, and return the events that it handled before its inbox was empty."""
     handled: list[Any] = []
-    with Client(
-        deployment.served.url, deployment.agent["client_id"], deployment.agent["client_secret"]
-    ) as client:
+    with Client(deployment.served.url, deployment.agent.id, deployment.agent.secret) as client:
         Agent(client, lambda d: handled.append(d.event), state_dir=folder).run(until_empty=True)
     return handled
 
 
 def test_webhook_delivered_three_times_to_an_offline_agent_is_handled_once(
-    deploy: SetUp, tmp_path: Path
+    deploy: Deploy, tmp_path: Path
 ) -> None:
     served = deploy(workers=2)
     github = GitHub(served)
@@ -89,7 +85,7 @@ def test_webhook_delivered_three_times_to_an_offline_agent_is_handled_once(
 
 
 def test_simultaneous_pushes_beyond_the_anonymous_allowance_reach_the_agent(
-    deploy: SetUp, tmp_path: Path
+    deploy: Deploy, tmp_path: Path
 ) -> None:
     def push(number: int) -> int:
         def pieces() -> Iterator[bytes]:

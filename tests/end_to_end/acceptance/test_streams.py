@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import tempfile
-import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,11 +10,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
-from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.conftest import Serve, SetUp, upgraded
-from tests.end_to_end.acceptance.deployment import Deployment, call
-from tests.support.databases.per_worker import create_empty
-from tests.support.serving import LiveServer, RestanteProcess, environment
+from tests.support.databases.per_worker import create_migrated
+from tests.support.deployment import Deploy, Deployment
+from tests.support.serving import LiveServer, RestanteProcess, Serve, environment
 from tests.support.waiting import wait_until
 
 METRIC_NAMES = {
@@ -48,28 +45,17 @@ def short_folder() -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def served(
-    backend: str, worker_folder: Path, worker_name: str
-) -> Iterator[tuple[Database, LiveServer]]:
+def served(backend: str, worker_folder: Path, worker_name: str) -> Iterator[LiveServer]:
     """A shared server with default settings, and two workers except on SQLite."""
-    url = create_empty(backend, f"restante_{worker_name}_streams", worker_folder)
-    database = upgraded(url)
-    one = LiveServer(
-        url,
-        log=worker_folder / "streams.log",
-        workers=1 if backend == "sqlite" else 2,
-        settings={"RESTANTE_INSTANCE": str(worker_folder / f"instance-{backend}")},
-    )
-    one.wait_until_ready()
-    yield database, one
-    one.process.kill_group()
-    database.engine.dispose()
+    url = create_migrated(backend, f"restante_{worker_name}_streams", worker_folder)
+    with LiveServer.in_folder(worker_folder / f"streams-{backend}", url, workers=2) as started:
+        yield started
 
 
 @pytest.fixture
-def deployment(served: tuple[Database, LiveServer]) -> Iterator[Deployment]:
+def deployment(served: LiveServer) -> Iterator[Deployment]:
     """A new tenant on the shared server."""
-    created = Deployment(*served)
+    created = Deployment(served)
     yield created
     created.close()
 
@@ -93,7 +79,7 @@ def test_stream_sends_ready_then_notifications(deployment: Deployment) -> None:
     assert stream.wait_for("inbox_updated").data == {"cursor_hint": 1}
     # The notification repeats until the event is claimed.
     assert stream.wait_for("inbox_updated", count=2).data == {"cursor_hint": 1}
-    assert len(deployment.claim()) == 1
+    assert len(deployment.agent.claim()) == 1
     assert all("id" not in frame.fields for frame in stream.frames)
 
 
@@ -102,7 +88,7 @@ def test_waiting_events_notify_on_connect(deployment: Deployment) -> None:
     first = deployment.listen()
     assert first.wait_for("ready").data["claimable"] == 1
     assert first.wait_for("inbox_updated").data == {"cursor_hint": 1}
-    deployment.claim()
+    deployment.agent.claim()
     read, behind = deployment.listen("?after_cursor=1"), deployment.listen("?after_cursor=0")
     behind.wait_for("inbox_updated")
     read.wait_for("ready")
@@ -110,22 +96,16 @@ def test_waiting_events_notify_on_connect(deployment: Deployment) -> None:
 
 
 def test_subscribe_rejects_unauthorized_and_invalid_requests(deployment: Deployment) -> None:
-    address = deployment.address("subscribe")
-    assert call(address)[0] == 401
-    assert call(f"{address}?access_token={deployment.token(deployment.agent)}")[0] in (400, 401)
-    other = deployment.add_agent("b")
-    assert (
-        call(deployment.address("subscribe", agent=other), deployment.token(deployment.agent))[0]
-        == 404
-    )
-    assert call(address, deployment.token(deployment.producer))[0] == 404
-    status, body = call(f"{address}?after_cursor=x", deployment.token(deployment.agent))
-    assert (status, body["errors"][0]["pointer"]) == (422, "after_cursor")
+    agent, anonymous = deployment.agent, deployment.served.client
+    address = agent.address("A/subscribe")
+    assert anonymous.get(address).status_code == 401
+    assert anonymous.get(f"{address}?access_token={agent.token}").status_code in (400, 401)
+    assert agent.get(deployment.add_agent().address("A/subscribe")).status_code == 404
+    assert deployment.producer.get(address).status_code == 404
+    invalid = agent.get(f"{address}?after_cursor=x")
+    assert (invalid.status_code, invalid.json["errors"][0]["pointer"]) == (422, "after_cursor")
     assert deployment.listen(method="HEAD").status == 200
-    assert (
-        call(deployment.address("inbox/stats"), deployment.token(deployment.agent))[1]["streams"]
-        == 0
-    )
+    assert deployment.agent.get("A/inbox/stats").json["streams"] == 0
 
 
 def test_streams_on_all_workers_are_notified(deployment: Deployment) -> None:
@@ -136,12 +116,12 @@ def test_streams_on_all_workers_are_notified(deployment: Deployment) -> None:
         deployment.publish()
         for stream in streams:
             stream.wait_for_ring(round_number)
-        deployment.claim()
+        deployment.agent.claim()
 
 
 @pytest.mark.servers_only
 def test_other_host_is_notified_through_the_database(
-    deploy: SetUp, serve: Serve, migrated_database_url: str, short_folder: Path
+    deploy: Deploy, serve: Serve, migrated_database_url: str, short_folder: Path
 ) -> None:
     deployment = deploy()
     # A separate runtime directory simulates another host.
@@ -152,22 +132,22 @@ def test_other_host_is_notified_through_the_database(
     for number in range(1, 6):
         deployment.publish()
         stream.wait_for_ring(number)
-        deployment.claim()
+        deployment.agent.claim()
     # On a slow machine the sweep may notify first, which the metric does not count.
     wait_until(lambda: read_metrics(there)["rings_total"] > 0, "rings by the tailer")
 
 
-def test_stream_sends_heartbeats_and_closes_when_revoked(deploy: SetUp) -> None:
+def test_stream_sends_heartbeats_and_closes_when_revoked(deploy: Deploy) -> None:
     deployment = deploy(RESTANTE_HEARTBEAT_SECONDS="1")
     stream = deployment.listen()
     assert stream.wait_for("ready").data["heartbeat_seconds"] == 1
     beats = [stream.wait_for("heartbeat", count=n) for n in (1, 2, 3)]
     assert beats[0].data == {}
     disable = text("UPDATE restante_principal SET status = 'disabled' WHERE kind = 'agent'")
-    deployment.database.run(lambda session: session.execute(disable))
+    deployment.served.database.run(lambda session: session.execute(disable))
     stream.wait_for("revoked")
     assert stream.ended.wait(30)
-    assert call(deployment.address("subscribe"), deployment.token(deployment.agent))[0] == 401
+    assert deployment.agent.get("A/subscribe").status_code == 401
 
 
 def test_the_ninth_stream_closes_the_oldest(deployment: Deployment) -> None:
@@ -181,7 +161,7 @@ def test_the_ninth_stream_closes_the_oldest(deployment: Deployment) -> None:
     assert not any(stream.of("reconnect") for stream in streams[1:])
 
 
-def test_open_streams_hold_no_database_connection(deploy: SetUp) -> None:
+def test_open_streams_hold_no_database_connection(deploy: Deploy) -> None:
     deployment = deploy(RESTANTE_DATABASE_SLOTS="2")
     agents = [deployment.add_agent(f"x{n}") for n in range(5)]
     for agent in agents:
@@ -189,7 +169,7 @@ def test_open_streams_hold_no_database_connection(deploy: SetUp) -> None:
             deployment.listen(agent=agent).wait_for("ready")
     for _ in range(5):
         deployment.publish()
-        assert len(deployment.claim()) == 1
+        assert len(deployment.agent.claim()) == 1
 
 
 def test_disconnected_stream_is_no_longer_counted(deployment: Deployment) -> None:
@@ -197,10 +177,7 @@ def test_disconnected_stream_is_no_longer_counted(deployment: Deployment) -> Non
     stream.wait_for("ready")
 
     def streams() -> int:
-        body: int = call(deployment.address("inbox/stats"), deployment.token(deployment.agent))[1][
-            "streams"
-        ]
-        return body
+        return deployment.agent.get("A/inbox/stats").json["streams"]
 
     wait_until(lambda: streams() == 1, "the stream to be counted")
     stream.close()
@@ -209,7 +186,7 @@ def test_disconnected_stream_is_no_longer_counted(deployment: Deployment) -> Non
 
 @pytest.mark.servers_only
 def test_separate_maintenance_process_notifies_web_workers(
-    deploy: SetUp, migrated_database_url: str, tmp_path: Path
+    deploy: Deploy, migrated_database_url: str, tmp_path: Path
 ) -> None:
     deployment = deploy(RESTANTE_MAINTENANCE="off")
     maintainer = RestanteProcess(
@@ -232,10 +209,8 @@ def test_separate_maintenance_process_notifies_web_workers(
 
 
 def test_all_metrics_are_exported_from_startup(deployment: Deployment) -> None:
-    with urllib.request.urlopen(f"{deployment.served.url}/metrics") as response:
-        types = [
-            line for line in response.read().decode().splitlines() if line.startswith("# TYPE")
-        ]
+    lines = deployment.served.client.get("/metrics").text.splitlines()
+    types = [line for line in lines if line.startswith("# TYPE")]
     assert {line.split()[2] for line in types} >= METRIC_NAMES
     assert len(types) == len(set(types))
     assert read_metrics(deployment.served).keys() >= {
@@ -255,14 +230,11 @@ def test_metrics_are_aggregated_across_workers(deployment: Deployment) -> None:
         stream.wait_for("ready")
     for _ in range(3):
         deployment.publish()
-    events = deployment.claim(limit=3)
+    events = deployment.agent.claim(limit=3)
     orders = [
         {"event_id": e["event_id"], "claim_generation": e["claim_generation"]} for e in events
     ]
-    status, _ = call(
-        deployment.address("inbox/settle"), deployment.token(deployment.agent), {"ack": orders}
-    )
-    assert status == 200
+    assert deployment.agent.post("A/inbox/settle", {"ack": orders}).status_code == 200
     counted = (
         'claims_total{kind="first"}',
         "delivery_latency_ms_count",
@@ -285,7 +257,6 @@ def test_metrics_are_aggregated_across_workers(deployment: Deployment) -> None:
 
 def read_metrics(served: LiveServer) -> dict[str, float]:
     """Return the values from /metrics. A series counts as 0 until a worker has first written it."""
-    with urllib.request.urlopen(f"{served.url}/metrics") as response:
-        lines: list[str] = response.read().decode().splitlines()
+    lines = served.client.get("/metrics").text.splitlines()
     pairs = (line.rpartition(" ") for line in lines if not line.startswith("#"))
     return defaultdict(float, {name: float(amount) for name, _, amount in pairs})

@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Publication
-from tests.end_to_end.acceptance.conftest import Serve
 from tests.end_to_end.acceptance.stepped_model import Push
 from tests.end_to_end.acceptance.unattended import MEMBER, UnattendedSystem
 from tests.sdk.python.harness.workstation import list_descendants
 from tests.support.processes import Process, is_running
 from tests.support.scripted_model import TOO_LONG, UNAVAILABLE, usage_limit
+from tests.support.serving import Serve
 from tests.support.waiting import wait_until
 
 pytestmark = [

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import ssl
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,6 @@ from standardwebhooks import WebhookVerificationError
 from restante.callbacks.secrets import compute_challenge_response
 from restante_agent.callbacks import Message, VerificationError, Verifier
 from tests.blueprints.support.callbacks import SECRET, http
-from tests.end_to_end.acceptance.deployment import call, fetch_token
 from tests.end_to_end.acceptance.verifiers import (
     ReceivedRequest,
     load_python_snippets,
@@ -25,13 +23,13 @@ from tests.end_to_end.acceptance.verifiers import (
     tamper_with,
 )
 from tests.restante.egress.servers import TlsServer, serving
+from tests.support.deployment import Deployment
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import Serve
 from tests.support.waiting import wait_until
+from tests.support.world import verbs
 
-Serve = Callable[..., LiveServer]
 NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode()
-GRANTS = tuple(f"agent:main:{verb}" for verb in ("read", "claim", "callback"))
 
 
 def parse_request(request: bytes) -> tuple[dict[str, str], bytes, Any]:
@@ -71,7 +69,6 @@ def parts(delivery: ReceivedRequest) -> tuple[Any, ...]:
 def test_deliveries_verify_with_third_party_libraries(
     migrated_database_url: str,
     serve: Serve,
-    restante_command: Callable[[str], RestanteCommand],
     tmp_path: Path,
 ) -> None:
     authority = trustme.CA()
@@ -88,13 +85,6 @@ def test_deliveries_verify_with_third_party_libraries(
 
     with serving(authority, answering, name="localhost") as receiver:
         there.append(receiver)
-        command = restante_command(migrated_database_url)
-        command.upgrade()
-        tenant = command.create_tenant("acme")
-        command.create_project(tenant, "main")
-        agent = command.create_agent(tenant, "builder", grants=GRANTS)
-        scopes = ("tenant:events:publish", "tenant:callbacks:write")
-        service = command.create_service(tenant, "admin", scopes=scopes)
         served = serve(
             migrated_database_url,
             settings={
@@ -102,26 +92,25 @@ def test_deliveries_verify_with_third_party_libraries(
                 "RESTANTE_EGRESS_CA_FILE": str(tmp_path / "ca.pem"),
             },
         )
-        api, token = f"{served.url}/api/v1", fetch_token(served.url, agent, scope=" ".join(GRANTS))
-        own = f"{api}/agents/{agent['agent_id']}"
+        deployment = Deployment(served, grants=verbs("p", "read", "claim", "callback"))
+        agent, admin = deployment.agent, deployment.add_service("tenant:callbacks:write")
         url = f"https://localhost:{receiver.port}/hook?from=restante"
         body = {"url": url, "secret": SECRET, "mode": "deliver"}
-        callback = call(f"{own}/callbacks", token, body)[1]
+        callback = agent.post("A/callbacks", body).json
         assert callback.get("status") == "pending_approval", callback
-        admin = fetch_token(served.url, service)
-        shown = call(f"{api}/admin/callbacks/{callback['callback_id']}", admin)[1]
+        shown = admin.get(f"admin/callbacks/{callback['callback_id']}").json
         assert shown["seen"]["address"] == "allowed"
         assert shown["seen"]["certificate_names"] == ["localhost"]
-        approve = f"{api}/admin/callbacks/{callback['callback_id']}/approve"
-        assert call(approve, admin, {"reason": "ours"})[1]["status"] == "active"
+        approve = f"admin/callbacks/{callback['callback_id']}/approve"
+        assert admin.post(approve, {"reason": "ours"}).json["status"] == "active"
 
         def delivered(text: str) -> ReceivedRequest:
             payload = {"type": "greeting", "text": text}
-            event = {"recipients": [agent["agent_id"]], "project": "main", "payload": payload}
-            published = call(f"{api}/events", admin, event)[1]["events"][0]["event_id"]
-            path = f"{own}/inbox/{published}"
+            event = {"recipients": [agent.id], "project": "p", "payload": payload}
+            published = deployment.producer.post("events", event).json["events"][0]["event_id"]
+            path = f"A/inbox/{published}"
             wait_until(
-                lambda: call(path, token)[1]["status"] == "completed", "the delivery to be acked"
+                lambda: agent.get(path).json["status"] == "completed", "the delivery to be acked"
             )
             fields, sent, parsed = parse_request(receiver.requests[-1])
             assert parsed["event_id"] == fields["webhook-id"] == published
@@ -129,10 +118,10 @@ def test_deliveries_verify_with_third_party_libraries(
             return ReceivedRequest(url, fields, sent)
 
         before = delivered("ü")
-        rotated = call(f"{own}/callbacks/{callback['callback_id']}/secret", token, {"secret": NEW})
-        assert rotated[0] == 200, rotated
+        rotated = agent.post(f"A/callbacks/{callback['callback_id']}/secret", {"secret": NEW})
+        assert rotated.status_code == 200, rotated.text
         while_rotating = delivered("both")
-        jwks = call(f"{served.url}/oauth/jwks.json")[1]
+        jwks = served.client.get("/oauth/jwks.json").json
         assert receiver.names == ["localhost"] * len(receiver.requests)
 
     verify_in_python([before], jwks, [SECRET])

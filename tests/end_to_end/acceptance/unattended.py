@@ -6,26 +6,26 @@ import json
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from uuid import uuid4
 
 from sqlalchemy import select
 
 from restante.models.inbox import InboxOutage
-from restante.storage.engine import make_engine
 from restante_agent.types import EventDetail
-from tests.end_to_end.acceptance.conftest import Serve
 from tests.end_to_end.acceptance.github_bodies import Body, find_body
 from tests.end_to_end.acceptance.github_sender import GitHubSender
 from tests.end_to_end.acceptance.stepped_model import PATIENCE_SECONDS, Push, SteppedModel
 from tests.sdk.python.harness.workstation import Workstation
 from tests.sdk.python.real_server import COMMAND, Account
+from tests.support.factories import enroll_tenant
 from tests.support.phone import open_phone
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients.launch import claude_code_variables
 from tests.support.programs.ntfy import run_ntfy
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Json, serve_model
+from tests.support.serving import Serve
 from tests.support.waiting import wait_until
+from tests.support.world import verbs
 
 MEMBER = "maintainer@example.com"
 
@@ -58,12 +58,9 @@ class UnattendedSystem:
     def __init__(self, stack: ExitStack, serve: Serve, database_url: str, folder: Path) -> None:
         self._ntfy = stack.enter_context(run_ntfy(folder))
         settings = {"RESTANTE_INSTANCE": str(folder / "instance"), **self._ntfy.settings}
-        self._engine = make_engine(database_url, busy_seconds=10)
-        stack.callback(self._engine.dispose)
         workers = 1 if database_url.startswith("sqlite") else 2
         self.server = serve(database_url, workers=workers, settings=settings)
-        self._tenant = self.server.command.create_tenant(uuid4().hex)
-        self._run("project create demo")
+        self._tenant = enroll_tenant(self.server.database, "demo")
         self._run("project update demo --backoff 1 2")
         invitation = self._run(f"member invite --email {MEMBER} --role tenant_admin")
         reviewer, approvals = self._create_agent("reviewer"), self._create_agent("approvals")
@@ -87,12 +84,11 @@ class UnattendedSystem:
         self.phone.turn_on_notifications(self._ntfy.url, self._ntfy.token)
 
     def _run(self, command: str) -> dict[str, str]:
-        return self.server.command.json(*command.split(), "--tenant", self._tenant)
+        return self.server.command.json(*command.split(), "--tenant", self._tenant.public_id)
 
     def _create_agent(self, name: str) -> Account:
-        grants = tuple(f"agent:demo:{action}" for action in ("read", "claim", "publish"))
-        created = self.server.command.create_agent(self._tenant, name, grants=grants)
-        return Account(self.server.url, created["client_id"], created["client_secret"])
+        created = self._tenant.agent(*verbs("demo", "read", "claim", "publish"), name=name)
+        return Account(self.server.url, created.public_id, created.client_secret)
 
     def deliver(self, pushes: Sequence[Push]) -> None:
         """Send a signed copy of GitHub's example webhook for each push, to the empty inbox."""
@@ -117,7 +113,7 @@ class UnattendedSystem:
 
     def read_outage_reason(self) -> str:
         """Return the reason that the console would show. The API does not have it."""
-        with self._engine.connect() as connection:
+        with self.server.database.engine.connect() as connection:
             return str(connection.execute(select(InboxOutage.reason)).scalar_one())
 
     def wait_for_notifications(self, count: int) -> list[Json]:

@@ -14,7 +14,7 @@ from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.ids import new_id
 from tests.blueprints.oauth.forged_tokens import encode
-from tests.end_to_end.attacks.http_client import HttpClient, Response
+from tests.end_to_end.attacks.http_client import AttackClient, AttackResponse
 from tests.end_to_end.attacks.target_server import Attacker
 from tests.support.signer import public_jwk
 
@@ -67,12 +67,12 @@ class KeyClient:
         message = ".".join(map(encode, parts))
         return f"{message}.{encode(signature(self.key, message.encode()))}"
 
-    def request_token(self, assertion: str | None = None, **form: str) -> Response:
+    def request_token(self, assertion: str | None = None, **form: str) -> AttackResponse:
         """Request a token with an assertion."""
-        return present(self.who.http, assertion or self.assertion(), **form)
+        return present(self.who.client, assertion or self.assertion(), **form)
 
 
-def present(http: HttpClient, assertion: str, **form: str) -> Response:
+def present(http: AttackClient, assertion: str, **form: str) -> AttackResponse:
     defaults = {
         "grant_type": "client_credentials",
         "client_assertion_type": ASSERTION_TYPE,

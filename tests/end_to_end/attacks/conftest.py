@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine
 
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
-from tests.end_to_end.attacks.http_client import new_address
-from tests.end_to_end.attacks.target_server import Attacker, TargetServer, Tenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetServer, TargetTenant
 from tests.support.databases.per_worker import create_migrated, empty_tables
 from tests.support.serving import LiveServer
 from tests.support.world import open_world
@@ -20,17 +17,9 @@ from tests.support.world import open_world
 @pytest.fixture(scope="package")
 def real_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[LiveServer]:
     """Start one `restante serve` for all attacks that need it."""
-    served = LiveServer(
-        create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder),
-        log=worker_folder / f"attacks-{backend}.log",
-        workers=1 if backend == "sqlite" else 2,
-        settings={"RESTANTE_INSTANCE": str(worker_folder / f"attacks-{backend}")},
-    )
-    try:
-        served.wait_until_ready()
+    url = create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder)
+    with LiveServer.in_folder(worker_folder / f"attacks-{backend}", url, workers=2) as served:
         yield served
-    finally:
-        served.kill()
 
 
 @pytest.fixture
@@ -43,26 +32,28 @@ def target_server(
     """
     if "real_server" in request.fixturenames:
         served = request.getfixturevalue("real_server")
-        engine = make_engine(served.database_url)
-        yield TargetServer(served.port, Database(engine))
-        engine.dispose()
+        yield TargetServer(served.url, served.database)
         return
     has_backend = "backend" in request.fixturenames
     url, engine = tables_on(request.getfixturevalue("backend") if has_backend else "sqlite")
     empty_tables(engine)
     with open_world(url, {"public_url": "http://127.0.0.1:8000"}, populate=False) as world:
-        yield TargetServer(8000, world.state.database, world.app)
+        yield TargetServer(world.state.settings.public_url, world.state.database, world.app)
 
 
 @pytest.fixture
-def acme(target_server: TargetServer) -> Tenant:
+def acme(target_server: TargetServer) -> TargetTenant:
     """A tenant with projects a and b."""
     return target_server.tenant()
 
 
 @pytest.fixture
-def alice(acme: Tenant) -> Attacker:
+def alice(acme: TargetTenant) -> Attacker:
     """Return an agent with a token to read and claim in project a, at its own address."""
-    one = acme.agent()
-    one.address = new_address()
-    return one.signed_in()
+    return acme.agent().signed_in()
+
+
+@pytest.fixture
+def bob(acme: TargetTenant) -> Attacker:
+    """Return a second agent of acme, which has no token yet."""
+    return acme.agent()

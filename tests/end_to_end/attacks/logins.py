@@ -8,7 +8,7 @@ from sqlalchemy import update
 
 from restante.models.auth import DeviceAuthorization, Login
 from restante.tokens import hash_secret
-from tests.end_to_end.attacks.http_client import Response
+from tests.end_to_end.attacks.http_client import AttackResponse
 from tests.end_to_end.attacks.members import new_member
 from tests.end_to_end.attacks.target_server import Attacker
 
@@ -17,19 +17,19 @@ DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 
 def begin(who: Attacker, client: str | None = None, **form: str) -> dict[str, Any]:
     """Start a device login for the agent and return its codes."""
-    response = who.http.form("/oauth/device_authorization", client_id=client or who.id, **form)
-    assert response.status == 200, response.body
+    response = who.client.form("/oauth/device_authorization", client_id=client or who.id, **form)
+    assert response.status_code == 200, response.data
     return dict(response.json)
 
 
-def poll(who: Attacker, code: str, client: str | None = None) -> Response:
-    return who.http.form(
+def poll(who: Attacker, code: str, client: str | None = None) -> AttackResponse:
+    return who.client.form(
         "/oauth/token", grant_type=DEVICE, device_code=code, client_id=client or who.id
     )
 
 
-def refresh(who: Attacker, token: str, client: str | None = None, **form: str) -> Response:
-    return who.http.form(
+def refresh(who: Attacker, token: str, client: str | None = None, **form: str) -> AttackResponse:
+    return who.client.form(
         "/oauth/token",
         grant_type="refresh_token",
         refresh_token=token,
@@ -42,9 +42,9 @@ def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, A
     """Complete a device login and return the token response."""
     begun = begin(who, client, **form)
     approved = new_member(who.tenant).approve(begun["user_code"], agent=who.id)
-    assert approved.status == 200, approved.body
+    assert approved.status_code == 200, approved.data
     response = poll(who, begun["device_code"], client)
-    assert response.status == 200, response.body
+    assert response.status_code == 200, response.data
     return dict(response.json)
 
 

@@ -13,8 +13,8 @@ from restante.members.accounts import create_member
 from restante.members.sessions import begin_session
 from restante.models import members
 from restante.models.members import LoginMethod, Role
-from tests.end_to_end.attacks.http_client import FORM, HttpClient, Response, new_address
-from tests.end_to_end.attacks.target_server import Tenant
+from tests.end_to_end.attacks.http_client import FORM, AttackClient, AttackResponse
+from tests.end_to_end.attacks.target_server import TargetTenant
 
 _CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
 
@@ -26,25 +26,25 @@ class Member:
     id: bytes
     public_id: str
     session: str
-    http: HttpClient
+    client: AttackClient
     origin: str
 
-    def get(self, target: str) -> Response:
-        return self.http.send("GET", target, {"Cookie": self._cookie})
+    def get(self, target: str) -> AttackResponse:
+        return self.client.send("GET", target, {"Cookie": self._cookie})
 
-    def post(self, target: str, *, csrf: str | None = None, **form: str) -> Response:
+    def post(self, target: str, *, csrf: str | None = None, **form: str) -> AttackResponse:
         """Submit a form of the /device page, by default with its CSRF token."""
         if csrf is None:
-            found = _CSRF.search(self.get("/device").body)
+            found = _CSRF.search(self.get("/device").data)
             assert found
             csrf = found[1].decode()
         fields = {"Cookie": self._cookie, "Origin": self.origin, "Content-Type": FORM}
-        return self.http.send("POST", target, fields, urlencode({"csrf": csrf, **form}).encode())
+        return self.client.send("POST", target, fields, urlencode({"csrf": csrf, **form}).encode())
 
-    def approve(self, code: str, **form: str) -> Response:
+    def approve(self, code: str, **form: str) -> AttackResponse:
         return self.post("/device/approve", user_code=code, same="yes", **form)
 
-    def refuse(self, code: str) -> Response:
+    def refuse(self, code: str) -> AttackResponse:
         return self.post("/device/refuse", user_code=code)
 
     @property
@@ -52,7 +52,7 @@ class Member:
         return f"restante-session={self.session}"
 
 
-def new_member(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Member:
+def new_member(tenant: TargetTenant, role: Role = Role.TENANT_ADMIN) -> Member:
     """Create a member of the tenant who has just signed in."""
     target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
     who = target_server.run(lambda s: create_member(s, tenant.id, email=email, role=role))
@@ -60,6 +60,4 @@ def new_member(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Member:
         update(members.Member).where(members.Member.member_id == who.id).values(status="active")
     )
     session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
-    return Member(
-        who.id, who.public_id, session, target_server.http(new_address()), target_server.issuer
-    )
+    return Member(who.id, who.public_id, session, target_server.connect(), target_server.issuer)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
-import secrets
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from datetime import UTC
 from functools import cached_property
 from typing import Any, TypeVar
@@ -14,38 +12,33 @@ from flask import Flask
 from joserfc.jwk import OKPKey
 from sqlalchemy import select
 
-from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.projects import create_project
-from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
-from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from tests.blueprints.oauth import forged_tokens
-from tests.end_to_end.attacks.http_client import Fields, HttpClient, Response, basic, bearer
+from tests.end_to_end.attacks.http_client import AttackClient, AttackResponse
+from tests.support.factories import EnrolledTenant, enroll_tenant
+from tests.support.http_client import bearer
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, verbs
 
 T = TypeVar("T")
-JSON = {"Content-Type": "application/json"}
+SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 
 
 @dataclass
 class TargetServer:
     """An application or a real server, with direct access to its database and token signing key."""
 
-    port: int
+    issuer: str
     database: Database
     app: Flask | None = None
 
-    @property
-    def issuer(self) -> str:
-        return f"http://127.0.0.1:{self.port}"
-
-    def http(self, address: str = "127.0.0.1") -> HttpClient:
-        return HttpClient("127.0.0.1", self.port, address, self.app)
+    def connect(self) -> AttackClient:
+        """Return a client with a new source address."""
+        return AttackClient(self.issuer, self.app)
 
     def run(self, work: Callable[[Any], T]) -> T:
         return self.database.run(work)
@@ -66,18 +59,12 @@ class TargetServer:
         """Return the ID and private key of the server's signing key."""
         return self.run(lambda s: self.token_keys.keys.get_signing_key(s, database_now(s)))
 
-    def tenant(self, *projects: str, require_signatures: bool = False) -> Tenant:
+    def tenant(self, *projects: str, require_signatures: bool = False) -> TargetTenant:
         """Create a tenant with the given projects (default: `a` and `b`)."""
-
-        def make(session: Any) -> bytes:
-            created = create_tenant(
-                session, f"t-{secrets.token_hex(8)}", require_signatures=require_signatures
-            )
-            for slug in projects or ("a", "b"):
-                create_project(session, created.id, slug)
-            return created.id
-
-        return Tenant(self, self.run(make))
+        slugs = projects or ("a", "b")
+        return TargetTenant(
+            self, enroll_tenant(self.database, *slugs, require_signatures=require_signatures)
+        )
 
     def audited(self, action: str, target: str | None = None) -> list[Any]:
         """Return the audit entries of an action, oldest first."""
@@ -88,95 +75,50 @@ class TargetServer:
 
 
 @dataclass
-class Tenant:
-    target_server: TargetServer
-    id: bytes
+class TargetTenant:
+    """A tenant whose clients are attackers. They have no token until they sign in."""
 
-    def agent(self, *grants: str, name: str | None = None) -> Attacker:
+    target_server: TargetServer
+    enrolled: EnrolledTenant
+
+    @property
+    def id(self) -> bytes:
+        return self.enrolled.id
+
+    def agent(self, *grants: str, name: str = "") -> Attacker:
         """Create an agent with the given grants (default: read and claim in project a)."""
-        granted = grants or ("agent:a:read", "agent:a:claim")
-        created = self.target_server.run(
-            lambda s: create_agent(
-                s, self.id, name=name or f"n-{secrets.token_hex(6)}", grants=granted
-            )
-        )
-        return self._create_attacker(Prefix.AGENT, created)
+        return self._connect(self.enrolled.agent(*grants or verbs("a", "read", "claim"), name=name))
 
     def service(self, *scopes: str) -> Attacker:
-        created = self.target_server.run(
-            lambda s: create_service(s, self.id, name=f"n-{secrets.token_hex(6)}", scopes=scopes)
-        )
-        return self._create_attacker(Prefix.SERVICE, created)
+        return self._connect(self.enrolled.service(*scopes))
 
-    def _create_attacker(self, prefix: Prefix, created: EnrolledClient) -> Attacker:
+    def _connect(self, created: EnrolledClient) -> Attacker:
+        client = self.target_server.connect()
         return Attacker(
-            self.target_server,
-            self,
-            created.id,
-            encode_id(prefix, created.id),
-            created.client_secret,
+            client, created.public_id, created.client_secret, tenant=self, raw=created.id
         )
 
 
-@dataclass
-class Attacker:
-    """An agent or service with its own source address."""
+@dataclass(kw_only=True)
+class Attacker(Caller):
+    """A caller that has an `AttackClient` and can forge tokens. `raw` is its ID in the database."""
 
-    target_server: TargetServer
-    tenant: Tenant
+    tenant: TargetTenant
     raw: bytes
-    id: str
-    secret: str
-    token: str = field(default="", repr=False)
-    address: str = "127.0.0.1"
 
     @property
-    def http(self) -> HttpClient:
-        return self.target_server.http(self.address)
+    def target_server(self) -> TargetServer:
+        return self.tenant.target_server
 
-    @property
-    def basic(self) -> dict[str, str]:
-        return basic(self.id, self.secret)
-
-    def request_token(self, scope: str | None = None, **form: str) -> Response:
-        """Request a token with the client secret and return the response."""
-        defaults = {"grant_type": "client_credentials", **form}
-        if scope is not None:
-            defaults["scope"] = scope
-        return self.http.form("/oauth/token", self.basic, **defaults)
-
-    def signed_in(self, scope: str | None = None) -> Attacker:
-        """Return this client with a new token."""
-        response = self.request_token(scope)
-        assert response.status == 200, response.body
-        return replace(self, token=response.json["access_token"])
-
-    def path(self, path: str) -> str:
-        """Expand the prefix `A/` to this agent's URL path."""
-        return f"/api/v1/agents/{self.id}/{path[2:]}" if path.startswith("A/") else path
-
-    def call(
-        self, method: str, path: str, body: Any = None, fields: Fields | None = None
-    ) -> Response:
-        """Send a request with the client's token, or with the given headers."""
-        given = bearer(self.token) if fields is None else fields
-        pairs = [*(given.items() if hasattr(given, "items") else given)]
-        if body is None:
-            return self.http.send(method, self.path(path), pairs)
-        content = body if isinstance(body, bytes) else json.dumps(body).encode()
-        return self.http.send(method, self.path(path), [*pairs, *JSON.items()], content)
-
-    def stats(self, token: str | None = None) -> Response:
+    def stats(self, token: str | None = None) -> AttackResponse:
         """Call the cheapest endpoint that requires a token."""
-        return self.call(
-            "GET", "A/inbox/stats", fields=bearer(self.token if token is None else token)
-        )
+        return self.get("A/inbox/stats", headers=bearer(self.token if token is None else token))
 
-    def publish(self, *recipients: Attacker, **extra: Any) -> Response:
-        """Publish an event in project a."""
+    def try_publish(self, *recipients: Attacker, **extra: Any) -> AttackResponse:
+        """Publish an event in project a, and return the response."""
         ids = [one.id for one in recipients]
         sent = {"recipients": ids, "project": "a", "type": "t", "payload": {"n": 1}, **extra}
-        return self.call("POST", "/api/v1/events", sent)
+        return self.post("/api/v1/events", sent)
 
     def with_claims(self, **changes: Any) -> str:
         """Return a validly signed token with changed claims. None removes a claim."""
@@ -202,8 +144,3 @@ class Attacker:
         """Return a validly signed token with a changed header. None removes a field."""
         header = {**forged_tokens.header_of(self.token), **changes}
         return self.forged(header={k: v for k, v in header.items() if v is not None})
-
-
-def unknown_id(prefix: str) -> str:
-    """Return an ID that does not exist."""
-    return f"{prefix}_{new_id().hex()}"

@@ -8,13 +8,14 @@ from __future__ import annotations
 import json
 
 from tests.blueprints.support.route_requests import A2A, PROTOCOL_RULES, Ids, Route, routes
-from tests.end_to_end.attacks.http_client import Response, bearer
+from tests.end_to_end.attacks.http_client import AttackResponse
 from tests.end_to_end.attacks.target_server import Attacker
+from tests.support.http_client import bearer
 
 VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")
 
 
-def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Response:
+def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> AttackResponse:
     """Call the route with the token and return the response."""
     fields = [*route.good.headers.items()]
     if token is not None:
@@ -23,7 +24,7 @@ def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Response:
     if route.good.body is not None:
         fields.append(("Content-Type", "application/json"))
         body = json.dumps(route.good.body(ids)).encode()
-    return who.http.send(route.method, route.good.path(route.rule, ids), fields, body)
+    return who.client.send(route.method, route.good.path(route.rule, ids), fields, body)
 
 
 def test_every_route_rejects_missing_invalid_and_foreign_tokens(alice: Attacker) -> None:
@@ -53,7 +54,7 @@ def test_every_route_rejects_missing_invalid_and_foreign_tokens(alice: Attacker)
             else:
                 assert response.is_invalid_token == (token is not None), (str(route), kind)
         for rule, token in for_protocol.items():
-            is_refused = send(route, ours, token, theirs).status == 401
+            is_refused = send(route, ours, token, theirs).status_code == 401
             assert is_refused == (route.rule != rule), str(route)
         if route.access.own_agent_only:
             foreign, nobodys = (send(route, ours, ours.token, ids) for ids in (theirs, absent))

@@ -20,7 +20,8 @@ from restante.auth.rate_limits import MAX_FAILURES
 from tests.blueprints.oauth.forged_tokens import encode, payload_of
 from tests.end_to_end.attacks.clients import KeyClient, present, register_key
 from tests.end_to_end.attacks.http_client import FORM, new_address
-from tests.end_to_end.attacks.target_server import Attacker, Tenant, unknown_id
+from tests.end_to_end.attacks.target_server import TargetTenant
+from tests.support.world import unknown_id
 
 pytestmark = pytest.mark.usefixtures("backend", "stopped_clock")
 
@@ -29,16 +30,14 @@ COPIES = 8
 
 
 @pytest.fixture
-def carol(acme: Tenant) -> KeyClient:
+def carol(acme: TargetTenant) -> KeyClient:
     """An agent with a registered key."""
-    one = acme.agent()
-    one.address = new_address()
-    return register_key(one)
+    return register_key(acme.agent())
 
 
 def change_address(carol: KeyClient) -> KeyClient:
     """Return the client at a new address with no recorded failures."""
-    carol.who.address = new_address()
+    carol.who.client.source_address = new_address()
     return carol
 
 
@@ -51,18 +50,18 @@ def test_jo_084_wrong_audience_is_rejected(carol: KeyClient) -> None:
     ):
         assert carol.request_token(carol.assertion(aud=aud)).error == INVALID, aud
     for good in (issuer, [issuer], carol.token_endpoint, [issuer, carol.token_endpoint]):
-        assert carol.request_token(carol.assertion(aud=good)).status == 200
+        assert carol.request_token(carol.assertion(aud=good)).status_code == 200
 
 
 def test_jo_085_replayed_assertion_is_rejected(carol: KeyClient) -> None:
     """Of several concurrent copies, exactly one is accepted."""
     once = carol.assertion()
-    assert carol.request_token(once).status == 200
+    assert carol.request_token(once).status_code == 200
     assert carol.request_token(once).error == INVALID
     copies = carol.assertion()
     with ThreadPoolExecutor(COPIES) as pool:
         responses = list(pool.map(carol.request_token, [copies] * COPIES))
-    assert Counter(response.status for response in responses) == {200: 1, 401: COPIES - 1}
+    assert Counter(response.status_code for response in responses) == {200: 1, 401: COPIES - 1}
     # another assertion with the same jti, and the same one in a request for something else
     same = carol.assertion(jti="the-same-jti-again")
     assert carol.request_token(same, scope="agent:b:read").error == "400 invalid_scope"
@@ -96,34 +95,35 @@ def test_jo_085_replayed_assertion_is_rejected(carol: KeyClient) -> None:
 )
 def test_jo_086_invalid_lifetime_is_rejected(carol: KeyClient, claims: dict[str, Any]) -> None:
     assert carol.request_token(carol.assertion(**claims)).error == INVALID
-    assert carol.request_token().status == 200
+    assert carol.request_token().status_code == 200
 
 
-def test_jo_087_issuer_must_equal_subject(carol: KeyClient, acme: Tenant) -> None:
+def test_jo_087_issuer_must_equal_subject(carol: KeyClient, acme: TargetTenant) -> None:
     eve = acme.agent()
     for claims in ({"iss": eve.id}, {"sub": eve.id}, {"iss": None}, {"sub": None}, {"sub": 5}):
         assert carol.request_token(carol.assertion(**claims)).error == INVALID
 
 
-def test_jo_088_assertion_for_another_client_is_rejected(carol: KeyClient, acme: Tenant) -> None:
+def test_jo_088_assertion_for_another_client_is_rejected(
+    carol: KeyClient, acme: TargetTenant
+) -> None:
     other, plain = register_key(acme.agent()), acme.agent()
     for named in (other.who.id, plain.id, unknown_id("agt"), unknown_id("svc"), "restante-agent"):
         assert carol.request_token(carol.assertion(iss=named, sub=named)).error == INVALID
 
 
-def test_jo_089_algorithm_must_match_the_registered_key(acme: Tenant) -> None:
+def test_jo_089_algorithm_must_match_the_registered_key(acme: TargetTenant) -> None:
     large = rsa.generate_private_key(65537, 2048)
     for key in (ec.generate_private_key(ec.SECP256R1()), large, None):
         one = acme.agent()
-        one.address = new_address()
         client = register_key(one, key)
         good = client.assertion()
-        assert client.request_token(good).status == 200
+        assert client.request_token(good).status_code == 200
         for alg in ("none", "None", "HS256", "RS256", "ES384", "PS256", "Ed25519", "", None, 5):
             bad = client.assertion(header={"alg": alg})
             assert client.request_token(bad).error == INVALID, alg
     head, body = ({"alg": alg, "typ": "JWT"} for alg in ("HS256", "RS256"))
-    client = register_key(_fresh(acme), large)
+    client = register_key(acme.agent(), large)
     pem = large.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     claims = client.assertion().split(".")[1]
     for secret in (pem, pem.rstrip(), b"", b"secret"):
@@ -135,12 +135,6 @@ def test_jo_089_algorithm_must_match_the_registered_key(acme: Tenant) -> None:
     assert client.request_token(f"{message}.{encode(made)}").error == INVALID
     unsigned = encode(b'{"alg":"none"}')
     assert client.request_token(f"{unsigned}.{claims}.").error == INVALID
-
-
-def _fresh(acme: Tenant) -> Attacker:
-    one = acme.agent()
-    one.address = new_address()
-    return one
 
 
 def test_jo_090_malformed_assertion_is_rejected(carol: KeyClient) -> None:
@@ -161,11 +155,11 @@ def test_jo_090_malformed_assertion_is_rejected(carol: KeyClient) -> None:
         if number % 10 == 0:
             change_address(carol)
         assert carol.request_token(text or " ").error in (INVALID, "400 invalid_request"), text[:60]
-    assert change_address(carol).request_token().status == 200
+    assert change_address(carol).request_token().status_code == 200
 
 
 def test_jo_091_wrong_assertion_type_is_rejected(carol: KeyClient) -> None:
-    http, good = carol.who.http, carol.assertion
+    http, good = carol.who.client, carol.assertion
     for kind in (
         "urn:ietf:params:oauth:client-assertion-type:saml2-bearer",
         "jwt",
@@ -193,11 +187,11 @@ def test_jo_091_wrong_assertion_type_is_rejected(carol: KeyClient) -> None:
         assert response.error == "400 invalid_request"
 
 
-def test_jo_092_mismatched_client_id_is_rejected(carol: KeyClient, acme: Tenant) -> None:
+def test_jo_092_mismatched_client_id_is_rejected(carol: KeyClient, acme: TargetTenant) -> None:
     for named in (acme.agent().id, "restante-agent", unknown_id("agt")):
         assert carol.request_token(client_id=named).error == "400 invalid_request"
-    assert carol.request_token(client_id=carol.who.id).status == 200
-    response = carol.who.http.form(
+    assert carol.request_token(client_id=carol.who.id).status_code == 200
+    response = carol.who.client.form(
         "/oauth/token",
         carol.who.basic,
         grant_type="client_credentials",
@@ -220,7 +214,8 @@ def test_assertion_with_an_invalid_header_is_rejected(carol: KeyClient) -> None:
         assert carol.request_token(carol.assertion(header=header)).error == INVALID, header
     without_type = {"alg": "EdDSA", "jku": "https://x.example"}  # The URL is ignored.
     assert (
-        carol.request_token(carol.made(without_type, payload_of(carol.assertion()))).status == 200
+        carol.request_token(carol.made(without_type, payload_of(carol.assertion()))).status_code
+        == 200
     )
 
 
@@ -232,4 +227,4 @@ def test_failed_assertions_are_counted_per_address(carol: KeyClient) -> None:
     response = forger.request_token()
     assert response.error == "429 temporarily_unavailable"
     assert 1 <= int(response.headers["Retry-After"]) <= 60
-    assert carol.request_token().status == 200
+    assert carol.request_token().status_code == 200

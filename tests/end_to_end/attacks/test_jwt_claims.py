@@ -12,7 +12,8 @@ from joserfc.jwk import OKPKey
 from restante.auth.access_tokens import LEEWAY_SECONDS, LIFETIME_SECONDS
 from restante.auth.credentials import add_client_key
 from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
-from tests.end_to_end.attacks.target_server import Attacker, Tenant, unknown_id
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.support.world import unknown_id
 
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
@@ -25,7 +26,7 @@ def assert_rejected(alice: Attacker, *tokens: str) -> None:
 def assert_accepted(alice: Attacker, *tokens: str) -> None:
     for token in tokens:
         response = alice.stats(token)
-        assert response.status == 200, response.body
+        assert response.status_code == 200, response.data
 
 
 def test_jo_016_damaged_signature_is_rejected(alice: Attacker) -> None:
@@ -47,7 +48,7 @@ def test_jo_017_swapped_payload_is_rejected(alice: Attacker) -> None:
     assert_rejected(alice, f"{head}.{other[1]}.{signature}", f"{head}.{other[1]}.{other[2][::-1]}")
 
 
-def test_jo_018_duplicate_claim_is_rejected(alice: Attacker, acme: Tenant) -> None:
+def test_jo_018_duplicate_claim_is_rejected(alice: Attacker, acme: TargetTenant) -> None:
     victim = acme.agent()
     plain = json.dumps(payload_of(alice.token))[1:-1]
     for first, second in ((victim.id, alice.id), (alice.id, victim.id)):
@@ -212,7 +213,7 @@ def test_jo_032_assertions_and_tokens_are_not_interchangeable(alice: Attacker) -
     message = ".".join(map(encode, parts))
     assert_rejected(alice, f"{message}.{encode(key.sign(message.encode()))}")
     for token in (alice.token, alice.with_claims(iss=alice.id)):
-        response = alice.http.form(
+        response = alice.client.form(
             "/oauth/token",
             grant_type="client_credentials",
             client_assertion=token,

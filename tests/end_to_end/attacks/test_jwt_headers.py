@@ -40,7 +40,7 @@ def assert_rejected(alice: Attacker, *tokens: str) -> None:
 
 
 def test_jo_001_alg_none_is_rejected(alice: Attacker) -> None:
-    assert alice.stats().status == 200
+    assert alice.stats().status_code == 200
     assert_rejected(alice, unsigned(alice, alg="none") + ".")
 
 
@@ -51,7 +51,7 @@ def test_jo_002_alg_none_variants_are_rejected(alice: Attacker, alg: str) -> Non
 
 def test_jo_003_hmac_with_the_public_key_is_rejected(alice: Attacker) -> None:
     """Every encoding of the public key is tried as the secret."""
-    response = alice.http.send("GET", "/oauth/jwks.json")
+    response = alice.client.get("/oauth/jwks.json")
     (published,) = (
         key for key in response.json["keys"] if key["kid"] == header_of(alice.token)["kid"]
     )
@@ -59,7 +59,7 @@ def test_jo_003_hmac_with_the_public_key_is_rejected(alice: Attacker) -> None:
     pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     der = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     raw = public.public_bytes(Encoding.Raw, PublicFormat.Raw)
-    for secret in (pem, pem.rstrip(), der, raw, published["x"].encode(), response.body):
+    for secret in (pem, pem.rstrip(), der, raw, published["x"].encode(), response.data):
         assert_rejected(alice, sign_with_hmac(alice, secret))
 
 
@@ -78,7 +78,7 @@ def test_jo_004_algorithm_must_match_the_key(alice: Attacker) -> None:
 def test_jo_005_hmac_with_a_known_secret_is_rejected(alice: Attacker) -> None:
     for secret in (b"", b"secret", b"changeme", alice.target_server.issuer.encode(), bytes(32)):
         assert_rejected(alice, sign_with_hmac(alice, secret))
-    keys = alice.http.send("GET", "/oauth/jwks.json").json["keys"]
+    keys = alice.client.get("/oauth/jwks.json").json["keys"]
     assert {key["kty"] for key in keys} == {"OKP"}
 
 
@@ -109,7 +109,7 @@ def test_jo_007_sql_injection_in_kid_is_rejected(alice: Attacker, kid: str) -> N
 
 
 def test_jo_008_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) -> None:
-    assert alice.stats().status == 200
+    assert alice.stats().status_code == 200
     authenticator = alice.target_server.app.extensions["restante"].authenticator
     foreign, start = OKPKey.generate_key("Ed25519"), authenticator.monotonic()
     for now in (start + 2 * KEY_RELOAD_SECONDS, start + 4 * KEY_RELOAD_SECONDS):
@@ -121,7 +121,7 @@ def test_jo_008_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) 
             loaded.append(authenticator._public_keys)
         assert loaded[0] is not before
         assert loaded[-1] is loaded[0]
-    assert alice.stats().status == 200
+    assert alice.stats().status_code == 200
 
 
 def test_jo_009_missing_or_invalid_kid_is_rejected(alice: Attacker) -> None:
@@ -200,7 +200,7 @@ def test_jo_015_huge_or_deeply_nested_token_is_rejected(alice: Attacker) -> None
         text = (
             b"GET /api/v1/events HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer "
         )
-        status, _ = alice.http.raw(text + b"A" * size + b"\r\n\r\n")
+        status, _ = alice.client.raw(text + b"A" * size + b"\r\n\r\n")
         assert status in (0, 400, 401, 431)
     deep = b'{"alg":"EdDSA","typ":"at+jwt","kid":' + b"[" * 2500 + b"]" * 2500 + b"}"
     assert_rejected(alice, f"{encode(deep)}.{body}.{encode(bytes(64))}")
@@ -210,9 +210,11 @@ def test_jo_015_huge_or_deeply_nested_token_is_rejected(alice: Attacker) -> None
     )
     # what is longer than any field may be, as a body is
     assert len(decode(encode(deep))) == len(deep)
-    response = alice.http.form("/oauth/introspect", alice.basic, token="A" * 1_000_000)
-    assert response.status == 413
-    response = alice.http.form("/oauth/introspect", alice.basic, token=f"{encode(deep)}.{body}.AA")
+    response = alice.client.form("/oauth/introspect", alice.basic, token="A" * 1_000_000)
+    assert response.status_code == 413
+    response = alice.client.form(
+        "/oauth/introspect", alice.basic, token=f"{encode(deep)}.{body}.AA"
+    )
     assert response.json == {"active": False}
     assert payload_of(alice.token)["sub"] == alice.id
 

@@ -60,7 +60,7 @@ def test_fuzzed_forms_never_cause_a_server_error(alice: Attacker, path: str) -> 
     chance = random.Random(path)
     for number in range(120):
         if number % 10 == 0:
-            alice.address = new_address()
+            alice.client.source_address = new_address()
         pairs = [
             chance.choice(NAMES).encode() + b"=" + chance.choice(VALUES)
             for _ in range(chance.randrange(6))
@@ -68,9 +68,9 @@ def test_fuzzed_forms_never_cause_a_server_error(alice: Attacker, path: str) -> 
         fields = dict(chance.choice(FIELDS)) if chance.random() < 0.5 else dict(alice.basic)
         kind = FORM if chance.random() < 0.7 else chance.choice(TYPES)
         fields["Content-Type"] = kind
-        response = alice.http.send("POST", f"/oauth/{path}", fields, b"&".join(pairs))
-        assert response.status in ANSWERS, (pairs, response.body)
-        if response.status != 200:
+        response = alice.client.send("POST", f"/oauth/{path}", fields, b"&".join(pairs))
+        assert response.status_code in ANSWERS, (pairs, response.data)
+        if response.status_code != 200:
             assert response.json.keys() == {"error", "error_description"}
             assert response.headers["Cache-Control"] == "no-store"
 
@@ -83,7 +83,7 @@ def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str)
     # Unknown parameters are ignored (RFC 6749, section 3.2).
     for content in (many, b"&" * 30_000, b"=" * 30_000, b"x" * 40_000, b"scope=" + b"a+" * 12_000):
         fields = {**alice.basic, "Content-Type": FORM}
-        assert alice.http.send("POST", target, fields, content).status in (200, 400, 413)
+        assert alice.client.send("POST", target, fields, content).status_code in (200, 400, 413)
     head = f"POST {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: {FORM}\r\n"
     for more in (
         b"Transfer-Encoding: chunked\r\n\r\n3\r\na=b\r\n0\r\n\r\n",
@@ -92,7 +92,7 @@ def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str)
         b"Content-Length: -1\r\n\r\n",
         b"Content-Length: 99999999999\r\n\r\nx",
     ):
-        status, _ = alice.http.raw(head.encode() + more)
+        status, _ = alice.client.raw(head.encode() + more)
         assert status in (0, 400, 401, 413)
 
 
@@ -108,7 +108,7 @@ def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> N
         "Cookie: restante-session=x; restante-visitor=x\r\nTransfer-Encoding: chunked\r\n\r\n"
     )
     for chunks in ("ZZ\r\na=b\r\n0\r\n\r\n", "3\r\na=bXX\r\n0\r\n\r\n"):
-        status, got = alice.http.raw(head.encode() + chunks.encode())
+        status, got = alice.client.raw(head.encode() + chunks.encode())
         assert status in (0, 303, 400, 401, 403, 404), got
 
 
@@ -116,13 +116,13 @@ def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> N
 @pytest.mark.usefixtures("real_server")
 def test_missing_host_is_rejected_in_http_1_1(alice: Attacker, target: str) -> None:
     """See RFC 9112, section 3.2. HTTP/1.0 does not require Host."""
-    status, _ = alice.http.raw(f"GET {target} HTTP/1.1\r\nConnection: close\r\n\r\n".encode())
+    status, _ = alice.client.raw(f"GET {target} HTTP/1.1\r\nConnection: close\r\n\r\n".encode())
     assert status == 400
-    status, _ = alice.http.raw(f"GET {target} HTTP/1.0\r\n\r\n".encode())
+    status, _ = alice.client.raw(f"GET {target} HTTP/1.0\r\n\r\n".encode())
     assert status in (200, 401, 405)
 
 
 def test_form_in_another_encoding_is_rejected(alice: Attacker) -> None:
     fields = {**alice.basic, "Content-Type": FORM, "Content-Encoding": "gzip"}
-    response = alice.http.send("POST", "/oauth/token", fields, b"grant_type=client_credentials")
-    assert (response.status, response.json["error"]) == (400, "invalid_request")
+    response = alice.client.send("POST", "/oauth/token", fields, b"grant_type=client_credentials")
+    assert (response.status_code, response.json["error"]) == (400, "invalid_request")

@@ -15,10 +15,9 @@ from restante.models.auth import ServerKey
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.forged_tokens import header_of
 from tests.end_to_end.attacks.clients import algorithm, register_key
-from tests.end_to_end.attacks.http_client import new_address
 from tests.end_to_end.attacks.logins import begin, log_in, poll, refresh
 from tests.end_to_end.attacks.members import new_member
-from tests.end_to_end.attacks.target_server import Attacker, Tenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
 from tests.support.serving import SECRET_KEY
 from tests.support.waiting import wait_until
 
@@ -27,7 +26,7 @@ KEYS = "/oauth/jwks.json"
 
 
 def get_metadata(who: Attacker) -> dict[str, Any]:
-    return dict(who.http.send("GET", METADATA).json)
+    return dict(who.client.get(METADATA).json)
 
 
 @pytest.mark.parametrize(
@@ -44,9 +43,9 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
 ) -> None:
     issuer = alice.target_server.issuer
     for target in (METADATA, KEYS):
-        response = alice.http.send("GET", target, fields)
-        assert response.status == 200
-        assert b"evil" not in response.body
+        response = alice.client.send("GET", target, fields)
+        assert response.status_code == 200
+        assert b"evil" not in response.data
     addresses = {
         k: v for k, v in get_metadata(alice).items() if k.endswith(("_endpoint", "_uri", "issuer"))
     }
@@ -55,7 +54,7 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
     for host in (b"evil.example", b"evil.example:443", b"[", b"", b"evil.example, x"):
         for target in (METADATA, KEYS):
             text = b"GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n"
-            status, got = alice.http.raw(text % (target.encode(), host))
+            status, got = alice.client.raw(text % (target.encode(), host))
             assert status in (200, 400, 421)
             assert b"evil" not in got
     form = f"client_id={alice.id}".encode()
@@ -63,13 +62,13 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
         "POST /oauth/device_authorization HTTP/1.1\r\nHost: evil.example\r\nConnection: close\r\n"
         f"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {len(form)}\r\n\r\n"
     )
-    status, got = alice.http.raw(head.encode() + form)
+    status, got = alice.client.raw(head.encode() + form)
     assert status in (200, 400, 421)
     assert b"evil" not in got
 
 
 def test_jo_103_key_set_contains_only_public_keys(alice: Attacker) -> None:
-    keys = alice.http.send("GET", KEYS).json["keys"]
+    keys = alice.client.get(KEYS).json["keys"]
     assert len({key["kid"] for key in keys}) == len(keys) == 1
     for key in keys:
         assert key["kty"] == "OKP"
@@ -79,7 +78,7 @@ def test_jo_103_key_set_contains_only_public_keys(alice: Attacker) -> None:
 
 
 def kids(who: Attacker) -> set[str]:
-    return {key["kid"] for key in who.http.send("GET", KEYS).json["keys"]}
+    return {key["kid"] for key in who.client.get(KEYS).json["keys"]}
 
 
 def wait_until_rejected(who: Attacker) -> None:
@@ -107,11 +106,11 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     newer = alice.signed_in()
     assert header_of(newer.token)["kid"] in published - {old}
     for _ in range(6):
-        assert (alice.stats().status, newer.stats().status) == (200, 200)
+        assert (alice.stats().status_code, newer.stats().status_code) == (200, 200)
     target_server.change(row.values(verifies_until=now - timedelta(seconds=1)))
     wait_until_rejected(alice)
     assert old not in kids(alice)
-    assert newer.stats().status == 200
+    assert newer.stats().status_code == 200
     target_server.run(
         lambda s: remove_server_key(s, header_of(newer.token)["kid"], secret_keys, audit=IN_PROCESS)
     )
@@ -119,13 +118,12 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     assert not published & kids(alice)
     # A worker that never knew the expired key pauses its key reloads for 0.1 s (JO-008).
     newest = alice.signed_in()
-    wait_until(lambda: newest.stats().status == 200, "the replacement key to be accepted")
+    wait_until(lambda: newest.stats().status_code == 200, "the replacement key to be accepted")
 
 
-def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
+def test_jo_105_metadata_matches_what_the_server_supports(acme: TargetTenant) -> None:
     """Exercise each advertised grant, method, algorithm and endpoint."""
     one = acme.agent("agent:a:read")
-    one.address = new_address()
     advertised = get_metadata(one)
     issuer = one.target_server.issuer
     assert advertised["response_types_supported"] == ["code"]
@@ -136,13 +134,13 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
         "authorization_code",
     ]
     assert one.request_token(grant_type="authorization_code", code="x").error == "400 invalid_grant"
-    assert one.request_token().status == 200
+    assert one.request_token().status_code == 200
     login = log_in(one)
-    assert refresh(one, login["refresh_token"]).status == 200
+    assert refresh(one, login["refresh_token"]).status_code == 200
     begun = begin(one)
     assert begun["verification_uri"] == f"{issuer}/device"
-    assert new_member(acme).approve(begun["user_code"]).status == 200
-    assert poll(one, begun["device_code"]).status == 200
+    assert new_member(acme).approve(begun["user_code"]).status_code == 200
+    assert poll(one, begun["device_code"]).status_code == 200
     for grant in ("password", "implicit", "urn:ietf:params:oauth:grant-type:jwt-bearer"):
         assert grant not in advertised["grant_types_supported"]
         assert one.request_token(grant_type=grant).error == "400 unsupported_grant_type"
@@ -151,13 +149,13 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     assert advertised["token_endpoint_auth_methods_supported"] == methods
     assert advertised["revocation_endpoint_auth_methods_supported"] == methods
     assert advertised["introspection_endpoint_auth_methods_supported"] == methods[:3]
-    posted = one.http.form(
+    posted = one.client.form(
         "/oauth/token",
         grant_type="client_credentials",
         client_id=one.id,
         client_secret=one.secret,
     )
-    assert posted.status == 200
+    assert posted.status_code == 200
     for name, algorithms in advertised.items():
         if "_alg_" in name:
             for_logins = [] if name.startswith("introspection") else ["PS256", "RS256"]
@@ -170,14 +168,14 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     for key in private_keys:
         client = register_key(one, key)
         assert algorithm(key) in advertised["token_endpoint_auth_signing_alg_values_supported"]
-        assert client.request_token().status == 200
+        assert client.request_token().status_code == 200
     # Only the advertised endpoints exist.
     named = {
         url.removeprefix(issuer) for name, url in advertised.items() if name.endswith("_endpoint")
     }
-    assert one.http.send("GET", "/oauth/authorize").status == 400
+    assert one.client.get("/oauth/authorize").status_code == 400
     for path in named - {"/oauth/authorize"}:
-        assert one.http.form(path, x="y").status in (400, 401)
+        assert one.client.form(path, x="y").status_code in (400, 401)
     for path in ("/register", "/oauth/userinfo"):
         assert path not in named
-        assert one.http.form(path, x="y").status == 404
+        assert one.client.form(path, x="y").status_code == 404

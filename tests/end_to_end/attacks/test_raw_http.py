@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.end_to_end.attacks.http_client import JSON
 from tests.end_to_end.attacks.target_server import Attacker
 from tests.simulations.fuzz import raw_http
 from tests.simulations.fuzz.raw_http import MIB, REJECTED, RawClient
@@ -70,8 +71,8 @@ def test_slow_bodies_do_not_block_other_requests(
     with ExitStack() as stack:
         connections = raw_http.open_slow_bodies(raw_client, EVENTS, SLOW, stack)
         for _ in range(3):
-            assert publisher.publish(alice).status == 201
-            assert alice.stats().status == 200
+            assert publisher.try_publish(alice).status_code == 201
+            assert alice.stats().status_code == 200
         # a body that comes in the end is read
         connections[0].sendall(b" " * (MIB - 2) + b"}")
         assert connections[0].recv(4096).startswith(b"HTTP/1.1 422 ")
@@ -84,9 +85,9 @@ def test_bodies_at_and_over_the_size_limit_are_handled(
     limit = 8 * MIB
     for body in raw_http.large_bodies(limit):
         assert limit - 64 < len(body) <= limit, body[:40]
-        response = publisher.call("POST", EVENTS, body)
-        assert response.status in (400, 413, 422), (body[:40], response.body[:300])
-        assert len(response.body) < 64 * 1024
+        response = publisher.post(EVENTS, data=body, headers=JSON)
+        assert response.status_code in (400, 413, 422), (body[:40], response.data[:300])
+        assert len(response.data) < 64 * 1024
     assert raw_http.parse_statuses(
         raw_client.send(raw_client.head(EVENTS, f"Content-Length: {limit + 1}"))
     ) == [413]

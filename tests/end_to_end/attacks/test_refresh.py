@@ -14,10 +14,10 @@ from restante.models import metadata
 from restante.models.accounts import Client
 from restante.models.auth import Login, RefreshToken
 from restante.storage.clock import database_now
-from tests.end_to_end.attacks.http_client import new_address
 from tests.end_to_end.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.end_to_end.attacks.members import new_member
-from tests.end_to_end.attacks.target_server import Attacker, Tenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.support.http_client import bearer
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
@@ -26,11 +26,9 @@ ROUNDS = 20
 
 
 @pytest.fixture
-def bob(acme: Tenant) -> Attacker:
+def bob(acme: TargetTenant) -> Attacker:
     """An agent with grants on project a, whose devices log in."""
-    one = acme.agent("agent:a:read", "agent:a:claim", "agent:a:publish")
-    one.address = new_address()
-    return one
+    return acme.agent("agent:a:read", "agent:a:claim", "agent:a:publish")
 
 
 def later(bob: Attacker, seconds: float) -> None:
@@ -54,11 +52,11 @@ def is_dead(bob: Attacker, *tokens: str) -> bool:
 def test_jo_065_refresh_rotates_the_token(bob: Attacker) -> None:
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"])
-    assert second.status == 200
+    assert second.status_code == 200
     assert second.json.keys() == first.keys()
     assert second.json["refresh_token"] != first["refresh_token"]
     assert set(second.json["scope"].split()) <= set(first["scope"].split())
-    assert bob.stats(second.json["access_token"]).status == 200
+    assert bob.stats(second.json["access_token"]).status_code == 200
     later(bob, 11)
     assert refresh(bob, first["refresh_token"]).error == "400 invalid_grant"
 
@@ -75,12 +73,12 @@ def test_jo_066_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: i
     tokens = [one["access_token"] for one in made]
     wait_until(lambda: is_dead(bob, *tokens), "the tokens of a stolen login to end")
     (alarm,) = bob.target_server.audited("refresh.reuse", bob.id)
-    assert (alarm.outcome, alarm.address) == ("refused", bob.address)
+    assert (alarm.outcome, alarm.address) == ("refused", bob.client.source_address)
     assert alarm.request_id
     assert not any(one["refresh_token"] in str(alarm) for one in made)
     # The agent's secret and its other logins still work.
-    assert bob.request_token().status == 200
-    assert refresh(bob, log_in(bob)["refresh_token"]).status == 200
+    assert bob.request_token().status_code == 200
+    assert refresh(bob, log_in(bob)["refresh_token"]).status_code == 200
 
 
 @pytest.fixture
@@ -97,7 +95,7 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
     for _ in range(ROUNDS):
         both = [pool.submit(refresh, bob, token) for _ in range(2)]
         responses = [one.result() for one in both]
-        assert [response.status for response in responses] == [200, 200]
+        assert [response.status_code for response in responses] == [200, 200]
         (token,) = {response.json["refresh_token"] for response in responses}
     assert bob.target_server.audited("refresh.reuse", bob.id) == []
     living = select(RefreshToken.token_hash).join(Login, Login.family_id == RefreshToken.family_id)
@@ -105,7 +103,7 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
     assert len(bob.target_server.run(lambda s: s.execute(living.where(*mine)).all())) == 1
 
 
-def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: Tenant) -> None:
+def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: TargetTenant) -> None:
     eve = acme.agent()
     token = log_in(bob)["refresh_token"]
     assert refresh(bob, token, eve.id).error == "400 invalid_grant"
@@ -115,7 +113,7 @@ def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: Tenant)
     # An authenticated client is rejected too.
     token = log_in(bob)["refresh_token"]
     form = {"grant_type": "refresh_token", "refresh_token": token}
-    assert bob.http.form("/oauth/token", eve.basic, **form).error == "400 invalid_grant"
+    assert bob.client.form("/oauth/token", eve.basic, **form).error == "400 invalid_grant"
 
 
 def test_jo_069_refresh_cannot_add_scopes(bob: Attacker) -> None:
@@ -133,9 +131,7 @@ def test_jo_070_narrowed_scope_can_be_restored(bob: Attacker) -> None:
     narrow = refresh(bob, token, scope="agent:a:read").json
     assert narrow["scope"] == "agent:a:read"
     assert (
-        bob.call(
-            "POST", "A/inbox/claim", {}, {"Authorization": f"Bearer {narrow['access_token']}"}
-        ).problem
+        bob.post("A/inbox/claim", {}, headers=bearer(narrow["access_token"])).problem
         == "403 insufficient-scope"
     )
     assert refresh(bob, narrow["refresh_token"]).json["scope"] == "agent:a:claim agent:a:read"
@@ -148,7 +144,7 @@ def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
     assert refresh(bob, token).error == "400 invalid_grant"
     assert bob.target_server.audited("refresh.reuse", bob.id) == []
     change_login(bob, expires_at=now + timedelta(days=1))
-    assert refresh(bob, token).status == 200
+    assert refresh(bob, token).status_code == 200
 
 
 def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
@@ -158,14 +154,14 @@ def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
     assert refresh(bob, token).error == "400 invalid_grant"
     assert refresh(bob, token, scope="agent:b:read").error == "400 invalid_grant"
     bob.target_server.change(own.values(status="active"))
-    assert refresh(bob, token).status == 200
+    assert refresh(bob, token).status_code == 200
 
 
-def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: Tenant) -> None:
+def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: TargetTenant) -> None:
     begun = begin(bob)
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json
-    key = bob.signed_in().call("POST", "A/signing-keys", {}).json
+    key = bob.signed_in().post("A/signing-keys", {}).json
     secrets = [
         *(begun["device_code"], begun["user_code"], begun["user_code"].replace("-", "")),
         *(first["refresh_token"], second["refresh_token"], second["access_token"]),
@@ -175,5 +171,5 @@ def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: Tenant) -
         rows = bob.target_server.run(lambda s, t=table: s.execute(select(t)).all())
         dump = repr([tuple(row) for row in rows])
         assert not [secret for secret in secrets if secret in dump], table.name
-    assert new_member(acme).approve(begun["user_code"]).status == 200
-    assert poll(bob, begun["device_code"]).status == 200
+    assert new_member(acme).approve(begun["user_code"]).status_code == 200
+    assert poll(bob, begun["device_code"]).status_code == 200

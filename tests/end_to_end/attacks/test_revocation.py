@@ -7,9 +7,10 @@ from sqlalchemy import update
 
 from restante.models.accounts import Client
 from tests.end_to_end.attacks.clients import register_key
-from tests.end_to_end.attacks.http_client import Response, basic, bearer, new_address
+from tests.end_to_end.attacks.http_client import AttackResponse
 from tests.end_to_end.attacks.logins import log_in, refresh
-from tests.end_to_end.attacks.target_server import Attacker, Tenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.support.http_client import basic, bearer
 from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
@@ -18,20 +19,12 @@ pytestmark = pytest.mark.usefixtures("backend")
 INACTIVE = b'{"active": false}'
 
 
-@pytest.fixture
-def bob(acme: Tenant) -> Attacker:
-    """An agent whose device is logged in."""
-    one = acme.agent()
-    one.address = new_address()
-    return one
+def revoke(who: Attacker, token: str, **form: str) -> AttackResponse:
+    return who.client.form("/oauth/revoke", who.basic, token=token, **form)
 
 
-def revoke(who: Attacker, token: str, **form: str) -> Response:
-    return who.http.form("/oauth/revoke", who.basic, token=token, **form)
-
-
-def introspect(who: Attacker, token: str, **form: str) -> Response:
-    return who.http.form("/oauth/introspect", who.basic, token=token, **form)
+def introspect(who: Attacker, token: str, **form: str) -> AttackResponse:
+    return who.client.form("/oauth/introspect", who.basic, token=token, **form)
 
 
 def wait_until_rejected(who: Attacker, *tokens: str) -> None:
@@ -44,11 +37,11 @@ def wait_until_rejected(who: Attacker, *tokens: str) -> None:
 def test_jo_093_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
     for token in ("garbage", "rstr_" + "A" * 43, "a.b.c", "\x00", "\u00e9", alice.token + "x"):
         response = revoke(alice, token)
-        assert (response.status, response.json) == (200, {})
+        assert (response.status_code, response.json) == (200, {})
     for form in ({}, {"token": ""}):
-        response = alice.http.form("/oauth/revoke", alice.basic, **form)
+        response = alice.client.form("/oauth/revoke", alice.basic, **form)
         assert response.error == "400 invalid_request"
-    assert alice.stats().status == 200
+    assert alice.stats().status_code == 200
 
 
 def test_jo_094_revoking_another_clients_token_has_no_effect(
@@ -59,16 +52,18 @@ def test_jo_094_revoking_another_clients_token_has_no_effect(
     for token in (alice.token, login["access_token"], login["refresh_token"]):
         thief = bob if token == alice.token else alice
         for one in (thief, stranger):
-            assert revoke(one, token).status == 200
+            assert revoke(one, token).status_code == 200
         for named in (thief.id, "restante-agent"):
-            assert bob.http.form("/oauth/revoke", client_id=named, token=token).status == 200
+            assert bob.client.form("/oauth/revoke", client_id=named, token=token).status_code == 200
     # Knowing the client_id is not enough to revoke a token that was obtained with a secret.
-    assert bob.http.form("/oauth/revoke", client_id=alice.id, token=alice.token).status == 200
+    assert (
+        bob.client.form("/oauth/revoke", client_id=alice.id, token=alice.token).status_code == 200
+    )
     assert alice.target_server.audited("token.revoke", alice.id) == []
     assert alice.target_server.audited("token.revoke", bob.id) == []
-    assert alice.stats().status == 200
-    assert bob.stats(login["access_token"]).status == 200
-    assert refresh(bob, login["refresh_token"]).status == 200
+    assert alice.stats().status_code == 200
+    assert bob.stats(login["access_token"]).status_code == 200
+    assert refresh(bob, login["refresh_token"]).status_code == 200
 
 
 def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
@@ -76,13 +71,13 @@ def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json
     other = log_in(bob)
-    response = bob.http.form("/oauth/revoke", client_id=bob.id, token=second["refresh_token"])
-    assert response.status == 200
+    response = bob.client.form("/oauth/revoke", client_id=bob.id, token=second["refresh_token"])
+    assert response.status_code == 200
     for token in (first["refresh_token"], second["refresh_token"]):
         assert refresh(bob, token).error == "400 invalid_grant"
     wait_until_rejected(bob, first["access_token"], second["access_token"])
-    assert bob.stats(other["access_token"]).status == 200
-    assert refresh(bob, other["refresh_token"]).status == 200
+    assert bob.stats(other["access_token"]).status_code == 200
+    assert refresh(bob, other["refresh_token"]).status_code == 200
     assert len(bob.target_server.audited("token.revoke", bob.id)) == 1
 
 
@@ -90,19 +85,19 @@ def test_jo_096_revocation_requires_authentication(alice: Attacker, bob: Attacke
     login = log_in(bob)
     for fields in ({}, bearer(alice.token), basic(alice.id, "wrong")):
         for token in (alice.token, login["refresh_token"]):
-            response = alice.http.form("/oauth/revoke", fields, token=token)
+            response = alice.client.form("/oauth/revoke", fields, token=token)
             assert response.error == "401 invalid_client"
             assert response.headers["WWW-Authenticate"].startswith("Basic ")
-    assert alice.stats().status == 200
-    assert refresh(bob, login["refresh_token"]).status == 200
+    assert alice.stats().status_code == 200
+    assert refresh(bob, login["refresh_token"]).status_code == 200
 
 
 @pytest.mark.parametrize("hint", ["access_token", "refresh_token", "", "nonsense", "\u00e9"])
 def test_jo_097_wrong_token_type_hint_is_ignored(alice: Attacker, bob: Attacker, hint: str) -> None:
     login = log_in(bob)
-    assert revoke(bob, login["refresh_token"], token_type_hint=hint).status == 200
+    assert revoke(bob, login["refresh_token"], token_type_hint=hint).status_code == 200
     assert refresh(bob, login["refresh_token"]).error == "400 invalid_grant"
-    assert revoke(alice, alice.token, token_type_hint=hint).status == 200
+    assert revoke(alice, alice.token, token_type_hint=hint).status_code == 200
     wait_until_rejected(alice, alice.token)
 
 
@@ -110,14 +105,16 @@ def test_jo_098_introspection_requires_authentication(alice: Attacker, bob: Atta
     """Public clients cannot authenticate, so they cannot introspect."""
     token = log_in(bob)["access_token"]
     for fields in ({}, bearer(token), bearer(alice.token), basic(bob.id, "wrong")):
-        response = bob.http.form("/oauth/introspect", fields, token=token)
+        response = bob.client.form("/oauth/introspect", fields, token=token)
         assert response.error == "401 invalid_client"
     for named in (bob.id, "restante-agent"):
-        response = bob.http.form("/oauth/introspect", client_id=named, token=token)
+        response = bob.client.form("/oauth/introspect", client_id=named, token=token)
         assert response.error == "401 invalid_client"
 
 
-def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acme: Tenant) -> None:
+def test_jo_099_introspection_hides_tokens_of_other_clients(
+    alice: Attacker, acme: TargetTenant
+) -> None:
     strangers = [
         alice.target_server.tenant().agent(),
         alice.target_server.tenant().service("tenant:audit:read"),
@@ -126,7 +123,7 @@ def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acm
     ]
     for one in strangers:
         response = introspect(one, alice.token)
-        assert (response.status, response.body) == (200, INACTIVE)
+        assert (response.status_code, response.data) == (200, INACTIVE)
     own = introspect(alice, alice.token).json
     issuer = alice.target_server.issuer
     assert own | {"iat": 0, "exp": 0, "jti": ""} == {
@@ -145,12 +142,12 @@ def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acm
 
 
 def test_jo_100_inactive_tokens_get_identical_responses(
-    alice: Attacker, acme: Tenant, bob: Attacker
+    alice: Attacker, acme: TargetTenant, bob: Attacker
 ) -> None:
     now = alice.target_server.now()
     revoked = alice.signed_in()
     assert introspect(alice, revoked.token).json["active"] is True
-    assert revoke(alice, revoked.token).status == 200
+    assert revoke(alice, revoked.token).status_code == 200
     login = log_in(bob)
     assert introspect(bob, login["refresh_token"]).json["active"] is True
     after = refresh(bob, login["refresh_token"]).json
@@ -167,11 +164,11 @@ def test_jo_100_inactive_tokens_get_identical_responses(
         introspect(alice, "\x00.\u00e9.x"),
         introspect(bob, login["refresh_token"]),
     ]
-    assert {(response.status, response.body) for response in responses} == {(200, INACTIVE)}
+    assert {(response.status_code, response.data) for response in responses} == {(200, INACTIVE)}
     assert introspect(bob, after["refresh_token"]).json["active"] is True
-    assert revoke(bob, after["refresh_token"]).status == 200
+    assert revoke(bob, after["refresh_token"]).status_code == 200
     for name in ("refresh_token", "access_token"):
-        assert introspect(bob, after[name]).body == INACTIVE
+        assert introspect(bob, after[name]).data == INACTIVE
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
@@ -179,22 +176,21 @@ def test_jo_101_methods_other_than_post_return_405(
     alice: Attacker, method: str, real_server: LiveServer
 ) -> None:
     for name in ("introspect", "revoke", "device_authorization"):
-        response = alice.http.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)
-        assert (response.status, response.headers["Allow"]) == (405, "POST")
+        response = alice.client.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)
+        assert (response.status_code, response.headers["Allow"]) == (405, "POST")
     assert alice.token not in real_server.log.read_text()
-    response = alice.http.form(f"/oauth/introspect?token={alice.token}", alice.basic, token="x")
+    response = alice.client.form(f"/oauth/introspect?token={alice.token}", alice.basic, token="x")
     assert response.error == "400 invalid_request"
 
 
-def test_client_with_a_key_can_revoke_and_introspect(acme: Tenant) -> None:
+def test_client_with_a_key_can_revoke_and_introspect(acme: TargetTenant) -> None:
     one = acme.agent()
-    one.address = new_address()
     client = register_key(one)
     token = client.request_token().json["access_token"]
     form = {"client_assertion_type": "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"}
     for path, told in (("introspect", True), ("revoke", None), ("introspect", False)):
-        response = one.http.form(
+        response = one.client.form(
             f"/oauth/{path}", token=token, client_assertion=client.assertion(), **form
         )
-        assert response.status == 200
+        assert response.status_code == 200
         assert response.json.get("active") is told

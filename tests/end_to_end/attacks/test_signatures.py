@@ -14,17 +14,12 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.end_to_end.attacks.signers import (
-    SCOPES,
-    Signing,
-    create_shared_secret,
-    registered,
-    signing,
-)
-from tests.end_to_end.attacks.target_server import Attacker, unknown_id
+from tests.end_to_end.attacks.target_server import SCOPES, Attacker
 from tests.support.serving import LiveServer
 from tests.support.signer import COMPONENTS, b64, public_jwk
+from tests.support.signing_caller import SigningCaller, add_signing_key
 from tests.support.waiting import wait_until
+from tests.support.world import unknown_id
 
 pytestmark = pytest.mark.usefixtures("backend")
 
@@ -34,28 +29,27 @@ STATS = "A/inbox/stats"
 
 
 @pytest.fixture
-def dora(alice: Attacker) -> Signing:
+def dora(alice: Attacker) -> SigningCaller:
     """Return an agent that must sign requests, with a shared secret and one pending event."""
     tenant = alice.target_server.tenant(require_signatures=True)
     who = tenant.agent(*SCOPES)
-    who.address = alice.address
-    one = create_shared_secret(who.signed_in(" ".join(SCOPES)))
+    one = add_signing_key(who.signed_in(" ".join(SCOPES)))
     body = json.dumps({"project": "a", "type": "t", "payload": {}}).encode()
     response = one.call("POST", "A/events", body)
-    assert response.status == 201, response.body
+    assert response.status_code == 201, response.data
     return one
 
 
-def claimed(dora: Signing) -> str:
+def claimed(dora: SigningCaller) -> str:
     (event,) = dora.call("POST", "A/inbox/claim", CLAIM).json["events"]
     return str(event["event_id"])
 
 
-def status_of(dora: Signing) -> str:
+def status_of(dora: SigningCaller) -> str:
     return str(dora.call("GET", "A/inbox").json["events"][0]["status"])
 
 
-def test_jo_106_signature_for_another_url_is_rejected(dora: Signing) -> None:
+def test_jo_106_signature_for_another_url_is_rejected(dora: SigningCaller) -> None:
     event, body = claimed(dora), b'{"claim_generation": 1}'
     release, ack = (f"A/inbox/{event}/{verb}" for verb in ("release", "ack"))
     fields = dora.fields("POST", release, body)
@@ -72,13 +66,13 @@ def test_jo_106_signature_for_another_url_is_rejected(dora: Signing) -> None:
     assert dora.send("POST", release, body, fields).json["status"] == "pending"
 
 
-def test_jo_107_tampered_body_is_rejected(dora: Signing) -> None:
+def test_jo_107_tampered_body_is_rejected(dora: SigningCaller) -> None:
     for body in (b'{"limit": 2}', b"{}", b"", CLAIM + b" "):
         response = dora.send(
             "POST", "A/inbox/claim", body, dora.fields("POST", "A/inbox/claim", CLAIM)
         )
         assert response.problem == "400 digest-mismatch"
-        assert b"sha-256=:" not in response.body
+        assert b"sha-256=:" not in response.data
         assert "Content-Digest" not in response.headers
     # the digest is computed before any parser sees the bytes
     broken = dora.fields("POST", "A/inbox/claim", CLAIM)
@@ -87,7 +81,7 @@ def test_jo_107_tampered_body_is_rejected(dora: Signing) -> None:
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_108_duplicate_signature_headers_are_rejected(dora: Signing) -> None:
+def test_jo_108_duplicate_signature_headers_are_rejected(dora: SigningCaller) -> None:
     signed_headers = dora.fields("POST", "A/inbox/claim", CLAIM)
     for name, value in (
         ("Content-Digest", signed_headers["Content-Digest"]),
@@ -103,19 +97,19 @@ def test_jo_108_duplicate_signature_headers_are_rejected(dora: Signing) -> None:
             [(name, value), *signed_headers.items()],
         ):
             response = dora.send("POST", "A/inbox/claim", CLAIM, fields)
-            assert response.status in (400, 401), (name, response.body)
+            assert response.status_code in (400, 401), (name, response.data)
     head = "".join(f"{name}: {value}\r\n" for name, value in signed_headers.items())
-    path, host = dora.who.path("A/inbox/claim"), dora.signer.authority
+    path, host = dora.caller.address("A/inbox/claim"), dora.signer.authority
     for hosts in ((host, "evil.example"), ("evil.example", host), (host, host)):
         lines = "".join(f"Host: {one}\r\n" for one in hosts)
         more = f"{head}Connection: close\r\nContent-Length: {len(CLAIM)}\r\n\r\n"
         text = f"POST {path} HTTP/1.1\r\n{lines}{more}"
-        status, _ = dora.who.http.raw(text.encode() + CLAIM)
+        status, _ = dora.caller.client.raw(text.encode() + CLAIM)
         assert status == 400
     assert status_of(dora) == "pending"
 
 
-def test_jo_109_replayed_nonce_is_rejected(dora: Signing, real_server: LiveServer) -> None:
+def test_jo_109_replayed_nonce_is_rejected(dora: SigningCaller, real_server: LiveServer) -> None:
     """Only one of many concurrent copies takes effect, and nonces survive a restart."""
     fields = dora.fields("POST", "A/inbox/claim", CLAIM)
     with ThreadPoolExecutor(COPIES) as pool:
@@ -123,12 +117,12 @@ def test_jo_109_replayed_nonce_is_rejected(dora: Signing, real_server: LiveServe
             pool.submit(dora.send, "POST", "A/inbox/claim", CLAIM, fields) for _ in range(COPIES)
         ]
         responses = [one.result() for one in calls]
-    assert Counter(response.status for response in responses) == {200: 1, 401: COPIES - 1}
-    assert sum(len(a.json["events"]) for a in responses if a.status == 200) == 1
+    assert Counter(response.status_code for response in responses) == {200: 1, 401: COPIES - 1}
+    assert sum(len(a.json["events"]) for a in responses if a.status_code == 200) == 1
     replayed = "401 signature-nonce-replayed"
-    assert {a.problem for a in responses if a.status == 401} == {replayed}
+    assert {a.problem for a in responses if a.status_code == 401} == {replayed}
     nonce = secrets.token_urlsafe(16)
-    assert dora.call("GET", STATS, nonce=nonce).status == 200
+    assert dora.call("GET", STATS, nonce=nonce).status_code == 200
     assert dora.call("POST", "A/inbox/claim", CLAIM, nonce=nonce).problem == replayed
     before = set(real_server.worker_pids())
     for worker in before:
@@ -145,24 +139,24 @@ def test_jo_109_replayed_nonce_is_rejected(dora: Signing, real_server: LiveServe
         assert dora.send("POST", "A/inbox/claim", CLAIM, fields).problem == replayed
 
 
-def test_jo_110_expired_signature_is_rejected(dora: Signing) -> None:
+def test_jo_110_expired_signature_is_rejected(dora: SigningCaller) -> None:
     now = int(time.time())
     for created, length in ((now - 61, 60), (now - 400, 300), (now - 301, 300), (now - 10_000, 60)):
         response = dora.call("GET", STATS, created=created, length=length)
         assert response.problem == "401 signature-expired"
-    assert dora.call("GET", STATS, length=300).status == 200
+    assert dora.call("GET", STATS, length=300).status_code == 200
 
 
-def test_jo_111_long_validity_window_is_rejected(dora: Signing) -> None:
+def test_jo_111_long_validity_window_is_rejected(dora: SigningCaller) -> None:
     for length in (301, 3600, 10**9):
         response = dora.call("GET", STATS, length=length)
         assert response.problem == "401 signature-window-too-long"
     for length in (0, -5):
         assert dora.call("GET", STATS, length=length).problem == "401 signature-window-invalid"
-    assert dora.call("GET", STATS, length=300).status == 200
+    assert dora.call("GET", STATS, length=300).status_code == 200
 
 
-def test_jo_112_missing_component_is_rejected(dora: Signing) -> None:
+def test_jo_112_missing_component_is_rejected(dora: SigningCaller) -> None:
     for missing in (*COMPONENTS, None):
         components = tuple(c for c in COMPONENTS if c != missing) if missing else ()
         for method, path, body in (("POST", "A/inbox/claim", CLAIM), ("GET", STATS, b"")):
@@ -179,48 +173,48 @@ def test_jo_112_missing_component_is_rejected(dora: Signing) -> None:
     assert status_of(dora) == "pending"
 
 
-def test_jo_113_unsigned_query_is_rejected(dora: Signing) -> None:
+def test_jo_113_unsigned_query_is_rejected(dora: SigningCaller) -> None:
     for path in ("A/inbox/claim?force=true", "A/inbox/claim?"):
         response = dora.call("POST", path, CLAIM, components=COMPONENTS)
         assert response.problem == "401 signature-component-missing"
     signed = dora.fields("GET", "A/inbox?limit=1")
     assert dora.send("GET", "A/inbox?limit=2", b"", signed).problem == "401 signature-invalid"
-    assert dora.send("GET", "A/inbox?limit=1", b"", signed).status == 200
+    assert dora.send("GET", "A/inbox?limit=1", b"", signed).status_code == 200
 
 
-def test_jo_114_key_of_another_client_is_rejected(dora: Signing) -> None:
+def test_jo_114_key_of_another_client_is_rejected(dora: SigningCaller) -> None:
     """Foreign and unknown keys get the same response."""
-    target_server = dora.who.target_server
-    foreign = create_shared_secret(target_server.tenant().agent(*SCOPES).signed_in())
-    beside = create_shared_secret(dora.who.tenant.agent(*SCOPES).signed_in())
+    target_server = dora.caller.target_server
+    foreign = add_signing_key(target_server.tenant().agent(*SCOPES).signed_in())
+    beside = add_signing_key(dora.caller.tenant.agent(*SCOPES).signed_in())
     responses = [
-        signing(dora.who, key_id, dora.signer.key).call("GET", STATS)
+        SigningCaller(dora.caller, key_id, dora.signer.key).call("GET", STATS)
         for key_id in (foreign.signer.key_id, beside.signer.key_id, unknown_id("key"), "nonsense")
     ]
     responses += [
-        signing(dora.who, one.signer.key_id, one.signer.key).call("GET", STATS)
+        SigningCaller(dora.caller, one.signer.key_id, one.signer.key).call("GET", STATS)
         for one in (foreign, beside)
     ]
     assert {response.problem for response in responses} == {"401 signature-unknown-key"}
     assert len({response.without() for response in responses}) == 1
-    path = dora.who.path("A/inbox/stats")
+    path = dora.caller.address("A/inbox/stats")
     absent = f"/api/v1/agents/{unknown_id('agt')}/inbox/stats"
     there, nowhere = (foreign.call("GET", one) for one in (path, absent))
     assert there.problem == nowhere.problem == "404 not-found"
 
 
-def test_jo_115_mismatched_algorithm_is_rejected(dora: Signing) -> None:
+def test_jo_115_mismatched_algorithm_is_rejected(dora: SigningCaller) -> None:
     for alg in ("ed25519", "none", "rsa-v1_5-sha256", "hmac-sha512", ""):
         response = dora.call("GET", STATS, more=f';alg="{alg}"')
         assert response.problem == "401 signature-alg-mismatch"
-    assert dora.call("GET", STATS, more=';alg="hmac-sha256"').status == 200
+    assert dora.call("GET", STATS, more=';alg="hmac-sha256"').status_code == 200
     key = rsa.generate_private_key(65537, 2048)
-    who = dora.who.tenant.agent(*SCOPES)
-    mine = registered(who.signed_in(" ".join(SCOPES)), public_jwk(key), key)
-    assert mine.call("GET", STATS).status == 200
+    who = dora.caller.tenant.agent(*SCOPES)
+    mine = add_signing_key(who.signed_in(" ".join(SCOPES)), key)
+    assert mine.call("GET", STATS).status_code == 200
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     for secret in (public, public.rstrip(), json.dumps(public_jwk(key))):
-        forged = signing(mine.who, mine.signer.key_id, secret)
+        forged = SigningCaller(mine.caller, mine.signer.key_id, secret)
         assert forged.call("GET", STATS).problem == "401 signature-invalid"
         named = forged.call("GET", STATS, more=';alg="hmac-sha256"')
         assert named.problem == "401 signature-alg-mismatch"
@@ -229,12 +223,12 @@ def test_jo_115_mismatched_algorithm_is_rejected(dora: Signing) -> None:
     assert mine.send("GET", STATS, b"", fields).problem == "401 signature-invalid"
 
 
-def test_jo_116_clock_skew_is_limited_to_30_seconds(dora: Signing) -> None:
+def test_jo_116_clock_skew_is_limited_to_30_seconds(dora: SigningCaller) -> None:
     """Timestamps are whole seconds, so the test leaves a margin around the limit."""
-    assert dora.call("GET", STATS, created=int(time.time()) + 29).status == 200
+    assert dora.call("GET", STATS, created=int(time.time()) + 29).status_code == 200
     response = dora.call("GET", STATS, created=math.ceil(time.time()) + 36)
     assert response.problem == "401 signature-not-yet-valid"
     # The nonce of a future-dated signature is stored too.
     ahead = dora.fields("GET", STATS, created=int(time.time()) + 25, length=5)
-    assert dora.send("GET", STATS, b"", ahead).status == 200
+    assert dora.send("GET", STATS, b"", ahead).status_code == 200
     assert dora.send("GET", STATS, b"", ahead).problem == "401 signature-nonce-replayed"

@@ -10,23 +10,24 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from sqlalchemy import func, select
 
 from restante.models.auth import SigningKey
-from tests.end_to_end.attacks.http_client import bearer
-from tests.end_to_end.attacks.signers import SCOPES, create_shared_secret, signing
-from tests.end_to_end.attacks.target_server import JSON, Attacker
+from tests.end_to_end.attacks.http_client import JSON
+from tests.end_to_end.attacks.target_server import SCOPES, Attacker
+from tests.support.http_client import bearer
 from tests.support.signer import b64url, number, public_jwk
+from tests.support.signing_caller import SigningCaller, add_signing_key
 from tests.support.vectors import rfc9421 as vectors
 
 
 def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
     tenant = alice.target_server.tenant()
-    one, other = (create_shared_secret(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
-    mixed = signing(one.who, other.signer.key_id, other.signer.key)
+    one, other = (add_signing_key(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
+    mixed = SigningCaller(one.caller, other.signer.key_id, other.signer.key)
     for method, path, body in (("GET", "A/inbox/stats", b""), ("POST", "A/inbox/claim", b"{}")):
         assert mixed.call(method, path, body).problem == "401 signature-unknown-key"
-    fields = other.fields("GET", one.who.path("A/inbox/stats"))
-    swapped = {**fields, **bearer(one.who.token)}
+    fields = other.fields("GET", one.caller.address("A/inbox/stats"))
+    swapped = {**fields, **bearer(one.caller.token)}
     assert one.send("GET", "A/inbox/stats", b"", swapped).problem == "401 signature-unknown-key"
-    assert one.call("GET", "A/inbox/stats").status == 200
+    assert one.call("GET", "A/inbox/stats").status_code == 200
 
 
 def test_jo_118_missing_required_signature_is_rejected(alice: Attacker) -> None:
@@ -43,14 +44,14 @@ def test_jo_118_missing_required_signature_is_rejected(alice: Attacker) -> None:
         ("DELETE", "A/signing-keys/key_x", None),
     ]
     for method, path, body in sent:
-        response = who.call(method, path, body)
+        response = who.call(method, path, json=body)
         assert response.problem == "401 signature-missing", path
         wanted = response.headers["Accept-Signature"]
         for name in ("@method", "@authority", "@path", "content-digest"):
             assert f'"{name}"' in wanted
         assert response.headers["WWW-Authenticate"].startswith("Bearer ")
-    assert who.call("GET", "A/inbox").status == 200
-    assert who.call("POST", "A/signing-keys").status == 201
+    assert who.call("GET", "A/inbox").status_code == 200
+    assert who.post("A/signing-keys").status_code == 201
 
 
 def published() -> list[dict[str, str]]:
@@ -89,7 +90,7 @@ def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> Non
     keys = [*APPENDIX_B, *published()]
     assert len(keys) > 4
     for jwk in keys:
-        response = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
+        response = alice.post("A/signing-keys", {"public_jwk": jwk})
         assert response.problem == "422 validation-error", jwk
     assert count_stored_keys(alice) == 0
 
@@ -143,13 +144,13 @@ def test_jo_120_weak_or_malformed_keys_are_rejected(
     """Rejected keys are not stored, and private keys are never echoed."""
     caplog.set_level("INFO")
     jwk = WEAK[what]
-    response = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
+    response = alice.post("A/signing-keys", {"public_jwk": jwk})
     assert response.problem == "422 validation-error"
     assert count_stored_keys(alice) == 0
     if "d" in jwk:
-        assert jwk["d"] not in response.body.decode()
+        assert jwk["d"] not in response.data.decode()
         assert jwk["d"] not in caplog.text
     content = b'{"public_jwk": ' + b"[" * 3000 + b"]" * 3000 + b"}"
     fields = {**bearer(alice.token), **JSON}
-    deep = alice.http.send("POST", alice.path("A/signing-keys"), fields, content)
-    assert deep.status in (400, 422)
+    deep = alice.client.send("POST", alice.address("A/signing-keys"), fields, content)
+    assert deep.status_code in (400, 422)

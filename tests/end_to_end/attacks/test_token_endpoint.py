@@ -8,9 +8,11 @@ from urllib.parse import urlencode
 import pytest
 
 from restante.auth.rate_limits import MAX_FAILURES
-from tests.end_to_end.attacks.http_client import FORM, Response, basic
-from tests.end_to_end.attacks.target_server import Attacker, Tenant, unknown_id
+from tests.end_to_end.attacks.http_client import FORM, AttackResponse
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.support.http_client import basic
 from tests.support.serving import LiveServer
+from tests.support.world import unknown_id
 
 pytestmark = pytest.mark.usefixtures("backend")
 
@@ -18,15 +20,15 @@ PLAIN = {"grant_type": "client_credentials"}
 TOKEN = "/oauth/token"
 
 
-def body(alice: Attacker, content: str, **fields: str) -> Response:
+def body(alice: Attacker, content: str, **fields: str) -> AttackResponse:
     """POST a raw form body."""
     given = [*alice.basic.items(), ("Content-Type", FORM), *fields.items()]
-    return alice.http.send("POST", TOKEN, given, content.encode())
+    return alice.client.send("POST", TOKEN, given, content.encode())
 
 
 def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: LiveServer) -> None:
     query = urlencode({"client_id": alice.id, "client_secret": alice.secret})
-    response = alice.http.form(f"{TOKEN}?{query}", **PLAIN)
+    response = alice.client.form(f"{TOKEN}?{query}", **PLAIN)
     assert response.error == "400 invalid_request"
     for more in (
         "grant_type=client_credentials",
@@ -36,7 +38,8 @@ def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: LiveSe
         f"client_id={alice.id}",
     ):
         assert (
-            alice.http.form(f"{TOKEN}?{more}", alice.basic, **PLAIN).error == "400 invalid_request"
+            alice.client.form(f"{TOKEN}?{more}", alice.basic, **PLAIN).error
+            == "400 invalid_request"
         )
     assert alice.secret not in real_server.log.read_text()
 
@@ -44,13 +47,15 @@ def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: LiveSe
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
 def test_jo_053_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
     target = f"{TOKEN}?grant_type=client_credentials"
-    response = alice.http.send(method, target, alice.basic)
-    assert (response.status, response.headers["Allow"]) == (405, "POST")
+    response = alice.client.send(method, target, alice.basic)
+    assert (response.status_code, response.headers["Allow"]) == (405, "POST")
     assert response.headers["Content-Type"] == "application/json"
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_054_two_authentication_methods_are_rejected(alice: Attacker, acme: Tenant) -> None:
+def test_jo_054_two_authentication_methods_are_rejected(
+    alice: Attacker, acme: TargetTenant
+) -> None:
     eve = acme.agent()
     for form in (
         {"client_secret": alice.secret},
@@ -60,16 +65,16 @@ def test_jo_054_two_authentication_methods_are_rejected(alice: Attacker, acme: T
         {"client_assertion": "a.b.c"},
         {"client_assertion_type": "x"},
     ):
-        response = alice.http.form(TOKEN, alice.basic, **PLAIN, **form)
+        response = alice.client.form(TOKEN, alice.basic, **PLAIN, **form)
         assert response.error == "400 invalid_request", form
     for pair in ((alice, eve), (eve, alice), (alice, alice)):
         fields = [field for one in pair for field in one.basic.items()]
-        assert alice.http.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
+        assert alice.client.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
 
 
 def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -> None:
     responses = [
-        alice.http.form(TOKEN, basic(*credentials), **PLAIN)
+        alice.client.form(TOKEN, basic(*credentials), **PLAIN)
         for credentials in (
             (alice.id, "wrong"),
             (unknown_id("agt"), alice.secret),
@@ -79,30 +84,32 @@ def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -
         )
     ]
     assert {response.error for response in responses} == {"401 invalid_client"}
-    assert len({response.body for response in responses}) == 1
+    assert len({response.data for response in responses}) == 1
     assert all(a.headers["WWW-Authenticate"].startswith("Basic realm=") for a in responses)
 
 
 def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
     """Guesses are limited per address and audited. The right secret still works."""
-    assert alice.http.form(TOKEN, client_id="x", **PLAIN).status == 401  # This is not a guess.
+    assert (
+        alice.client.form(TOKEN, client_id="x", **PLAIN).status_code == 401
+    )  # This is not a guess.
     wrong, statuses = basic(alice.id, "wrong"), []
     for _ in range(30):
-        response = alice.http.form(TOKEN, wrong, **PLAIN)
-        statuses.append(response.status)
+        response = alice.client.form(TOKEN, wrong, **PLAIN)
+        statuses.append(response.status_code)
     assert statuses == [401] * MAX_FAILURES + [429] * (30 - MAX_FAILURES)
     entries = alice.target_server.audited("token.refuse", alice.id)
     assert len(entries) == 1
     assert {(e.actor_kind, e.actor_id, e.address) for e in entries} == {
-        ("client", alice.id, alice.address)
+        ("client", alice.id, alice.client.source_address)
     }
     assert all(entry.request_id for entry in entries)
     assert "wrong" not in str(entries)
     assert response.error == "429 temporarily_unavailable"
     assert 1 <= int(response.headers["Retry-After"]) <= 60
-    assert alice.request_token().status == 200
+    assert alice.request_token().status_code == 200
     alice.target_server.database.clock_offset = timedelta(seconds=61)
-    assert alice.http.form(TOKEN, wrong, **PLAIN).status == 401
+    assert alice.client.form(TOKEN, wrong, **PLAIN).status_code == 401
 
 
 def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
@@ -126,7 +133,7 @@ def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> No
     )
     for content in ("", "grant_type=", "scope=agent:a:read"):
         assert body(alice, content).error == "400 invalid_request"
-    metadata = alice.http.send("GET", "/.well-known/oauth-authorization-server").json
+    metadata = alice.client.get("/.well-known/oauth-authorization-server").json
     assert grant not in metadata["grant_types_supported"]
 
 
@@ -141,13 +148,13 @@ def test_jo_059_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
         ("", b"grant_type=client_credentials"),
     ):
         fields = [*alice.basic.items(), ("Content-Type", kind)]
-        response = alice.http.send("POST", TOKEN, fields, content)
+        response = alice.client.send("POST", TOKEN, fields, content)
         assert response.error == "400 invalid_request", kind
 
 
 def test_jo_060_public_client_cannot_use_client_credentials(alice: Attacker) -> None:
     for named in (alice.id, "restante-agent", unknown_id("agt"), ""):
-        response = alice.http.form(TOKEN, client_id=named, **PLAIN)
+        response = alice.client.form(TOKEN, client_id=named, **PLAIN)
         assert response.error == "401 invalid_client"
 
 
@@ -171,10 +178,10 @@ def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> 
         greedy.request_token("agent:nowhere:read"),
     )
     assert foreign.error == nobody.error == "400 invalid_scope"
-    assert foreign.body == nobody.body
+    assert foreign.data == nobody.data
 
 
-def test_jo_063_default_scope_is_granted_read_and_claim(acme: Tenant) -> None:
+def test_jo_063_default_scope_is_granted_read_and_claim(acme: TargetTenant) -> None:
     every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
     response = acme.agent(*every, "agent:b:read").request_token()
     assert response.json["scope"] == "agent:a:claim agent:a:read agent:b:read"
@@ -186,11 +193,11 @@ def test_jo_064_response_has_expected_headers_and_fields(alice: Attacker) -> Non
     assert good.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
     bad = [
         alice.request_token("agent:b:read"),
-        alice.http.form(TOKEN, basic(alice.id, "wrong"), **PLAIN),
-        alice.http.form(TOKEN, alice.basic),
-        alice.http.form("/oauth/revoke", alice.basic),
-        alice.http.form("/oauth/introspect", token="x"),
-        alice.http.form("/oauth/device_authorization", client_id="nobody"),
+        alice.client.form(TOKEN, basic(alice.id, "wrong"), **PLAIN),
+        alice.client.form(TOKEN, alice.basic),
+        alice.client.form("/oauth/revoke", alice.basic),
+        alice.client.form("/oauth/introspect", token="x"),
+        alice.client.form("/oauth/device_authorization", client_id="nobody"),
     ]
     for response in (good, *bad):
         assert response.headers["Cache-Control"] == "no-store"

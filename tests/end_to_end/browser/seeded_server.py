@@ -111,12 +111,8 @@ def seeded_server(
         if full:
             _fill(one, poison)
         # Start the server last, or its sampler would race with the seeded history.
-        one.served = LiveServer(url, log=folder / "serve.log", port=port, settings=settings)
-        try:
-            one.served.wait_until_ready()
+        with LiveServer.in_folder(folder, url, port=port, settings=settings) as one.served:
             yield one
-        finally:
-            one.served.process.kill_group()
 
 
 def _create_tenant(one: SeededServer) -> None:

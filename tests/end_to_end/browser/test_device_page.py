@@ -2,31 +2,28 @@
 
 from __future__ import annotations
 
-import json
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from tests.support.factories import enroll_tenant
 from tests.support.programs.chromium import STEP_MILLISECONDS
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
+from tests.support.world import verbs
 
 pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture
-def served(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
-    url = f"sqlite:///{tmp_path / 'mail.db'}"
-    command = RestanteCommand(url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
-    command.upgrade()
-    command.create_tenant("acme")
-    command.create_project("acme", "main")
-    command.create_agent("acme", "dock-tablet", grants=("agent:main:read", "agent:main:claim"))
-    return serve(url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
+def served(tmp_path: Path) -> Iterator[LiveServer]:
+    """Serve the tenant acme, whose agent dock-tablet can log in."""
+    with LiveServer.in_folder(tmp_path) as started:
+        tenant = enroll_tenant(started.database, "main", name="acme")
+        tenant.agent(*verbs("main", "read", "claim"), name="dock-tablet")
+        yield started
 
 
 @pytest.fixture
@@ -44,10 +41,8 @@ def page(browser: Browser) -> Iterator[Page]:
 
 def start_device_login(served: LiveServer) -> dict[str, Any]:
     """Start a device login without an agent ID and return the response."""
-    form = urlencode({"client_id": "restante-agent"}).encode()
-    with urllib.request.urlopen(f"{served.url}/oauth/device_authorization", form) as response:
-        received: dict[str, Any] = json.load(response)
-    return received
+    form = {"client_id": "restante-agent"}
+    return served.client.post("/oauth/device_authorization", data=form).json
 
 
 def assert_fits_screen(page: Page) -> None:

@@ -20,7 +20,6 @@ import trustme
 from playwright.sync_api import Browser, Page, expect
 
 from restante.callbacks.secrets import compute_challenge_response
-from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Client
 from restante_agent._internal.http import Request
@@ -29,11 +28,10 @@ from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.test_webhooks import parse_request
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.restante.egress.servers import TlsServer, serving
-from tests.support.databases.per_worker import create_empty
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.chromium import STEP_MILLISECONDS
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
 
 pytestmark = pytest.mark.timeout(400)
 HOUR = timedelta(hours=1)
@@ -69,32 +67,23 @@ def endpoint(tmp_path: Path) -> Iterator[TlsServer]:
 
 
 @pytest.fixture
-def server(endpoint: TlsServer, tmp_path: Path, worker_name: str) -> Iterator[LiveServer]:
+def server(endpoint: TlsServer, tmp_path: Path) -> Iterator[LiveServer]:
     """Serve one empty tenant at a URL with a host name, which passkeys need."""
-    url, port = create_empty("sqlite", f"restante_{worker_name}_first_day", tmp_path), free_port()
+    port = free_port()
     settings = {
-        "RESTANTE_INSTANCE": str(tmp_path / "instance"),
         "RESTANTE_PUBLIC_URL": f"http://localhost:{port}",
         "RESTANTE_EGRESS_ALLOW": f"localhost:{endpoint.port}",
         "RESTANTE_EGRESS_CA_FILE": str(tmp_path / "ca.pem"),
     }
-    command = RestanteCommand(url, settings=settings)
-    command.upgrade()
-    command.text("tenant", "create", "acme")
-    served = LiveServer(url, log=tmp_path / "serve.log", port=port, settings=settings)
-    try:
-        served.wait_until_ready()
+    with LiveServer.in_folder(tmp_path, port=port, settings=settings) as served:
+        served.command.text("tenant", "create", "acme")
         yield served
-    finally:
-        served.kill()
 
 
 @pytest.fixture
-def database(server: LiveServer) -> Iterator[Database]:
-    """Open the server's database, which the test uses only to let time pass."""
-    engine = make_engine(server.database_url, busy_seconds=10)
-    yield Database(engine)
-    engine.dispose()
+def database(server: LiveServer) -> Database:
+    """Return the server's database, which the test uses only to let time pass."""
+    return server.database
 
 
 @pytest.fixture

@@ -10,11 +10,12 @@ import pytest
 from playwright.sync_api import Browser
 
 from tests.end_to_end.browser.test_passkeys import check_page, press
+from tests.support.factories import enroll_tenant
 from tests.support.programs.axe_core import script
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.ntfy import run_ntfy
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
 
 pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a real ntfy server")
 
@@ -26,9 +27,9 @@ def test_member_sets_up_a_protected_ntfy_topic(
     tmp_path: Path,
 ) -> None:
     database_url = migrated_on("sqlite")
-    RestanteCommand(database_url).create_tenant("acme")
     with run_ntfy(tmp_path) as ntfy, browser.new_context() as context:
         served = serve(database_url, settings=ntfy.settings)
+        enroll_tenant(served.database, name="acme")
         options = ("--tenant", "acme", "--email", "ops@example.com", "--role", "operator")
         invitation = served.command.text("member", "invite", *options)
         context.set_default_timeout(STEP_MILLISECONDS)

@@ -13,11 +13,12 @@ from sqlalchemy import NullPool, create_engine, update
 
 from restante.models.members import MemberSession
 from tests.docs.pages import blocks
+from tests.support.factories import enroll_tenant
 from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.gitea import OWNER, PASSWORD, Gitea, run_gitea
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the sign-in for each identity provider"),
@@ -49,7 +50,7 @@ def serve(gitea: Gitea, tmp_path: Path) -> Iterator[Serve]:
     """Return a function that starts a server with the recipe's settings and any changes."""
 
     def start(**changes: str) -> LiveServer:
-        port, database = free_port(), f"sqlite:///{tmp_path / 'restante.db'}"
+        port = free_port()
         application = gitea.call(
             "POST",
             "/user/applications/oauth2",
@@ -59,19 +60,15 @@ def serve(gitea: Gitea, tmp_path: Path) -> Iterator[Serve]:
         )
         settings = {
             **read_recipe(),
-            "RESTANTE_INSTANCE": str(tmp_path / "instance"),
             "RESTANTE_PUBLIC_URL": f"http://localhost:{port}",  # Gitea is then another site.
             "RESTANTE_OIDC_ISSUER": gitea.url,
             "RESTANTE_OIDC_CLIENT_ID": application["client_id"],
             "RESTANTE_OIDC_CLIENT_SECRET": application["client_secret"],
             **changes,
         }
-        command = RestanteCommand(database, settings=settings)
-        command.upgrade()
-        command.create_project(command.create_tenant("demo"), "main")
-        served = LiveServer(database, log=tmp_path / "serve.log", port=port, settings=settings)
-        stack.callback(served.process.kill_group)
-        served.wait_until_ready()
+        served = LiveServer.in_folder(tmp_path, port=port, settings=settings)
+        stack.enter_context(served)
+        enroll_tenant(served.database, "main", name="demo")
         return served
 
     with ExitStack() as stack:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from tests.support.factories import enroll_tenant
 from tests.support.ports import free_port
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.identity_providers import (
@@ -18,7 +19,7 @@ from tests.support.programs.identity_providers import (
     start_npm_provider,
 )
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
 
 PEOPLE = [
     {"sub": "ops", "email": "ops@example.com", "email_verified": True},
@@ -80,18 +81,12 @@ def port() -> int:
 @pytest.fixture
 def served(provider: RunningProvider, port: int, tmp_path: Path) -> Iterator[LiveServer]:
     """A console that trusts the provider; ops@example.com and unverified@example.com are invited."""
-    url = f"sqlite:///{tmp_path / 'mail.db'}"
-    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance"), **provider.settings}
-    command = RestanteCommand(url, settings=settings)
-    command.upgrade()
-    command.create_tenant("acme")
-    for name in ("ops", "unverified"):
-        words = ("--tenant", "acme", "--email", f"{name}@example.com", "--role", "tenant_admin")
-        command.json("member", "invite", *words)
-    made = LiveServer(url, log=tmp_path / "serve.log", port=port, settings=settings)
-    made.wait_until_ready()
-    yield made
-    made.process.kill_group()
+    with LiveServer.in_folder(tmp_path, port=port, settings=provider.settings) as started:
+        enroll_tenant(started.database, name="acme")
+        for name in ("ops", "unverified"):
+            words = ("--tenant", "acme", "--email", f"{name}@example.com", "--role", "tenant_admin")
+            started.command.json("member", "invite", *words)
+        yield started
 
 
 @pytest.fixture

@@ -23,20 +23,18 @@ from restante.members.accounts import get_member_by_email
 from restante.members.links import create_link
 from restante.models.inbox import EventHistory
 from restante.models.members import LinkPurpose
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
 from restante_agent import Publication
 from restante_agent.types import Receipt
 from tests.blueprints.console.support.html import parse
 from tests.end_to_end.laptop.network import Network
-from tests.sdk.python.cli.test_login import Member
+from tests.sdk.python.cli.test_login import InvitedMember
 from tests.sdk.python.logins import get_state_dir, log_in_home
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
 from tests.simulations.chaos.clocks import install_faketime
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import RestanteCommand, UnforkedServer
+from tests.support.serving import UnforkedServer
 from tests.support.waiting import wait_until
 
 T = TypeVar("T")
@@ -66,37 +64,31 @@ def wait_for(condition: Callable[[], T], what: str) -> T:
     return wait_until(condition, what, timeout_seconds=120)
 
 
-class Simulation(Server):
+class Simulation(SdkServer):
     """A server on SQLite behind a `Network`, with an agent for the laptops and a sender."""
 
     def __init__(self, folder: Path, stack: ExitStack, **settings: str) -> None:
-        self.folder, self._count = folder, 0
+        self.folder = folder
         self.clock_file = folder / "clock"
         self.clock_file.write_text("+0")
-        url, port = f"sqlite:///{folder}/restante.sqlite3", free_port()
+        port = free_port()
         self.network = stack.enter_context(closing(Network(port)))
         settings["RESTANTE_PUBLIC_URL"] = self.network.url
-        self.command = RestanteCommand(url, settings=settings)
-        self.command.upgrade()
         clock = {
             "LD_PRELOAD": str(skip_if_unavailable(install_faketime)),
             "FAKETIME_TIMESTAMP_FILE": str(self.clock_file),
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             "FAKETIME_NO_CACHE": "1",
         }
-        self.served = UnforkedServer(
-            url, log=folder / "serve.log", port=port, settings=settings | clock
-        )
-        stack.callback(self.served.kill)
-        self.database = Database(make_engine(url, busy_seconds=30))
-        stack.callback(self.database.engine.dispose)
-        self.tenant = self.command.json("tenant", "create", "home")["tenant_id"]
-        self.command.create_project(self.tenant, PROJECT)
+        served = UnforkedServer.in_folder(folder, port=port, settings=settings | clock)
+        super().__init__(stack.enter_context(served), require_signatures=True)
+        self.database = served.database
         scopes = (f"tenant:events:{action}" for action in ("publish", "read", "cancel"))
         self.sender = stack.enter_context(self.service(*scopes).client())
         (folder / "work.sh").write_text(WORK)
-        self.served.wait_until_ready()
-        self.person = Member(self, self.tenant, PERSON, timeout=60, headers={"connection": "close"})
+        self.person = InvitedMember(
+            self.served, self.tenant, PERSON, timeout=60, headers={"connection": "close"}
+        )
         stack.callback(self.person.http.close)
 
     @contextmanager
@@ -158,7 +150,7 @@ class Simulation(Server):
         self.administer("PATCH", f"agents/{inbox.client_id}", answered_by=[PERSON])
         return inbox
 
-    def sign_in(self) -> Member:
+    def sign_in(self) -> InvitedMember:
         """Return the person's browser with a new session, because the last one may have expired."""
         member = self.database.run(lambda session: get_member_by_email(session, PERSON))
         secret = self.database.run(lambda s: create_link(s, member, LinkPurpose.SIGN_IN))

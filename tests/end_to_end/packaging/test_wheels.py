@@ -22,10 +22,6 @@ import restante
 import restante_agent
 from app import create_app
 from restante.accounts.admin import AdminCaller
-from restante.accounts.agents import create_agent
-from restante.accounts.projects import create_project
-from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant
 from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_key
 from restante.auth.oauth import assertions
@@ -36,6 +32,7 @@ from tests.blueprints.oauth.login_helpers import make_approver
 from tests.end_to_end.browser.live_demo import do_admin_jobs, live_demo, load_sample_data
 from tests.end_to_end.packaging.environments import build, install_from_index, run, serving
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import enroll_tenant
 from tests.support.paths import ROOT
 from tests.support.programs import unavailable
 from tests.support.programs.chromium import chromium
@@ -149,11 +146,8 @@ def test_command_without_the_server_extra_says_how_to_install_it(library: Path) 
 def test_library_publishes_with_only_its_oldest_dependencies(
     library: Path, database: TestDatabase, tmp_path: Path
 ) -> None:
-    tenant = database.run(lambda s: create_tenant(s, "acme", require_signatures=False))
-    database.run(lambda s: create_project(s, tenant.id, "p"))
-    agent = database.run(lambda s: create_agent(s, tenant.id, name="a", grants=["agent:p:claim"]))
-    scopes = ["tenant:events:publish"]
-    service = database.run(lambda s: create_service(s, tenant.id, name="s", scopes=scopes))
+    tenant = enroll_tenant(database, "p")
+    agent, service = tenant.agent("agent:p:claim"), tenant.service("tenant:events:publish")
     arguments = (database.url, service.public_id, agent.public_id)
     assert run(library, "python", "-c", PUBLISH, *arguments, cwd=tmp_path) == "1\n"
 
@@ -175,10 +169,9 @@ def exercise(folder: Path, cwd: Path) -> None:
     with serving(folder, cwd) as url, httpx2.Client(base_url=url, trust_env=False) as http:
         settings = Settings(instance=cwd / "instance", public_url=url)
         database = create_app(settings).extensions["restante"].database
-        tenant = database.run(lambda s: create_tenant(s, "acme", require_signatures=True))
-        database.run(lambda s: create_project(s, tenant.id, "p"))
+        tenant = enroll_tenant(database, "p", name="acme", require_signatures=True)
         grants = [f"agent:p:{verb}" for verb in ("read", "claim", "publish")]
-        agent = database.run(lambda s: create_agent(s, tenant.id, name="bob", grants=grants))
+        agent = tenant.agent(*grants, name="bob")
         client_id, basic = agent.public_id, (agent.public_id, agent.client_secret)
 
         def post(path: str, auth: Any = None, **form: str) -> Any:

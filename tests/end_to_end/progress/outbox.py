@@ -13,12 +13,12 @@ from restante_agent.outbox.poison import list_poison
 from restante_agent.outbox.relay import Relay
 from tests.end_to_end.progress.scenarios import Ending, Response, Service
 from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, is_publish
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 
 _STATUSES = {Response.ERROR: 500, Response.LIMITED: 429, Response.DOWN: 502}
 
 
-def run_relay(service: Service, server: Server, folder: Path) -> list[Ending]:
+def run_relay(service: Service, server: SdkServer, folder: Path) -> list[Ending]:
     """Commit the scenario's events as rows, and relay them. The poison table counts as quarantine."""
     scenario, inbox, network = service.scenario, Inbox(server), Network()
     network.hook = partial(_intercept, service)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -13,9 +12,10 @@ from sqlalchemy import select
 from restante.ids import Prefix, decode_id
 from restante.models.inbox import EventFailure
 from restante_agent.cli.main import main
-from tests.sdk.python.real_server import PROJECT, Server
-from tests.support.ports import free_port
+from tests.sdk.python.real_server import PROJECT, SdkServer
+from tests.support.ports import free_port, is_listening
 from tests.support.processes import Process
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
 _PYTHON_RECEIVER = """
@@ -58,7 +58,7 @@ RECEIVERS = {
 }
 
 
-class CallbackServer(Server):
+class CallbackServer(SdkServer):
     """A server that trusts one local port, on which one receiver runs at a time."""
 
     def __init__(self, folder: Path) -> None:
@@ -71,26 +71,25 @@ class CallbackServer(Server):
             "PEM_FILE": pem_file,
             "RESTANTE_CALLBACK_SECRET": "s" * 32,
         }
-        super().__init__(
-            folder, RESTANTE_EGRESS_ALLOW=f"localhost:{self._port}", RESTANTE_EGRESS_CA_FILE=ca_file
-        )
+        settings = {
+            "RESTANTE_EGRESS_ALLOW": f"localhost:{self._port}",
+            "RESTANTE_EGRESS_CA_FILE": ca_file,
+        }
+        super().__init__(LiveServer.in_folder(folder, settings=settings))
 
     def read_trace(self, event_id: str) -> str:
         """Return an event's stack trace, which only the console shows."""
         query = select(EventFailure.trace).filter_by(event_id=decode_id(Prefix.EVENT, event_id))
-        trace = self._database.run(lambda session: session.scalar(query))
-        self._database.engine.dispose()
-        return trace or ""
+        return self.served.database.run(lambda session: session.scalar(query)) or ""
 
     def connect_receiver(self, receiver: Process, variables: Mapping[str, str]) -> None:
         """Wait for a receiver, register it with its own environment, and approve it."""
 
-        def is_listening() -> bool:
+        def has_started() -> bool:
             assert receiver.is_running(), receiver.tail()
-            with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", self._port)) == 0
+            return is_listening(self._port)
 
-        wait_until(is_listening, "the receiver to listen")
+        wait_until(has_started, "the receiver to listen")
         command = f"callback register https://localhost:{self._port}/hook --project {PROJECT}"
         output = CliRunner().invoke(main, command, env=variables).output
         callback_id = output.partition(f"approve it at {self.served.url}/callbacks/")[2].strip()

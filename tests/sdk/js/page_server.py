@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import threading
-import urllib.parse
-import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -42,7 +39,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self._respond(request_token(self.account, body["scope"]), "application/json")
+        self._respond(self.account.caller.request_token(body["scope"]).data, "application/json")
 
     def _respond(self, content: bytes, content_type: str) -> None:
         self.send_response(200)
@@ -53,17 +50,3 @@ class Handler(BaseHTTPRequestHandler):
 
     def log_message(self, *args: object) -> None:
         """Suppress the access log."""
-
-
-def request_token(account: Account, scope: str | None) -> bytes:
-    """Request a token with the account's secret, and return the response body."""
-    fields = {"grant_type": "client_credentials", **({"scope": scope} if scope else {})}
-    pair = base64.b64encode(f"{account.client_id}:{account.client_secret}".encode()).decode()
-    request = urllib.request.Request(
-        f"{account.url}/oauth/token",
-        data=urllib.parse.urlencode(fields).encode(),
-        headers={"Authorization": f"Basic {pair}"},
-    )
-    with urllib.request.urlopen(request, timeout=20) as response:
-        content: bytes = response.read()
-        return content

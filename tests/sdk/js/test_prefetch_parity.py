@@ -13,7 +13,7 @@ import pytest
 
 from restante_agent import Client, Publication
 from tests.sdk.js.node_tests import with_package
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.processes import Process
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -74,8 +74,8 @@ await client.close();
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    started = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield started
     started.served.stop()
 
@@ -104,7 +104,7 @@ def wait_for_exit(worker: Process) -> int:
     return worker.stop()
 
 
-def create_agent(server: Server) -> Account:
+def create_agent(server: SdkServer) -> Account:
     return server.named_agent(f"agent-{secrets.token_hex(4)}")
 
 
@@ -117,7 +117,7 @@ def publish(client: Client, *types: str, **fields: Any) -> list[str]:
 
 
 def test_assignment_behind_a_slow_event_moves_to_the_next_candidate(
-    server: Server, start_worker: StartWorker
+    server: SdkServer, start_worker: StartWorker
 ) -> None:
     busy, idle = create_agent(server), create_agent(server)
     with busy.client() as client:
@@ -139,7 +139,7 @@ def test_assignment_behind_a_slow_event_moves_to_the_next_candidate(
 
 
 def test_throttled_agent_runs_as_many_events_as_it_may_claim(
-    server: Server, start_worker: StartWorker
+    server: SdkServer, start_worker: StartWorker
 ) -> None:
     account = create_agent(server)
     server.administer("PATCH", f"agents/{account.client_id}", max_claims_per_hour=20)
@@ -150,7 +150,7 @@ def test_throttled_agent_runs_as_many_events_as_it_may_claim(
 
 
 def test_last_attempt_is_acknowledged_before_the_next_event_crashes_the_worker(
-    server: Server, start_worker: StartWorker
+    server: SdkServer, start_worker: StartWorker
 ) -> None:
     account = create_agent(server)
     with account.client() as client:
@@ -162,7 +162,7 @@ def test_last_attempt_is_acknowledged_before_the_next_event_crashes_the_worker(
 
 
 def test_last_attempt_is_not_claimed_behind_another_event(
-    server: Server, start_worker: StartWorker
+    server: SdkServer, start_worker: StartWorker
 ) -> None:
     """Releasing it would be too late, because the worker may never get the claim's response."""
     account = create_agent(server)

@@ -12,8 +12,8 @@ import pytest
 from playwright.sync_api import Browser, BrowserContext, Page
 
 from tests.sdk.js.node_tests import PACKAGE, run_cases, with_package
-from tests.sdk.js.page_server import PageServer, request_token
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.js.page_server import PageServer
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.programs.chromium import chromium
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.waiting import wait_until
@@ -24,21 +24,16 @@ ACTIONS = ("read", "claim", "publish", "memory")
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="1")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    started = start_sdk_server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="1")
     yield started
     started.served.process.kill_group()
 
 
 @pytest.fixture(scope="module")
-def signed_server(server: Server) -> Server:
+def signed_server(server: SdkServer) -> SdkServer:
     """Return the same server with a tenant that requires signatures."""
-    copy = object.__new__(Server)
-    copy.__dict__.update(server.__dict__)
-    copy.tenant = server.command.json("tenant", "create", "strict")["tenant_id"]
-    server.command.create_project(copy.tenant, PROJECT)
-    copy._made = 0
-    return copy
+    return SdkServer(server.served, require_signatures=True)
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +48,7 @@ def credentials(account: Account) -> dict[str, str]:
 
 
 def test_node_tests_pass_against_a_real_server(
-    server: Server, signed_server: Server, tmp_path: Path
+    server: SdkServer, signed_server: SdkServer, tmp_path: Path
 ) -> None:
     accounts = {
         "url": server.served.url,
@@ -94,10 +89,10 @@ async ({url, agentId}) => {
 """
 
 
-def allow_origin(signed_server: Server, origin: str) -> None:
+def allow_origin(signed_server: SdkServer, origin: str) -> None:
     """Allow cross-origin requests from `origin` to the tenant."""
     admin = signed_server.service("tenant:agents:write")
-    token = json.loads(request_token(admin, None))["access_token"]
+    token = admin.caller.signed_in().token
     request = urllib.request.Request(
         f"{admin.url}/api/v1/admin/tenant",
         data=json.dumps({"allowed_origins": [origin]}).encode(),
@@ -154,7 +149,7 @@ INSPECT_STATE = """async (eventId) => {
 
 
 def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
-    signed_server: Server, browser: Browser
+    signed_server: SdkServer, browser: Browser
 ) -> None:
     account = signed_server.agent(*ACTIONS)
     site = PageServer(PACKAGE, account)
@@ -182,7 +177,7 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     summary = second.evaluate("agent.stop(), running")
     assert summary["acked"] == summary["claimed"] >= 1
     path = f"{account.url}/api/v1/agents/{account.client_id}/signing-keys"
-    token = json.loads(request_token(account, None))["access_token"]
+    token = account.caller.signed_in().token
     request = urllib.request.Request(path, headers={"Authorization": f"Bearer {token}"})
     with urllib.request.urlopen(request, timeout=20) as response:
         assert len(json.load(response)["keys"]) == 1

@@ -17,7 +17,7 @@ from tests.sdk.python.agents import ManualFetcher
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.python.fake_server import FakeServer, served, transport_for
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer, start_sdk_server
 from tests.support.clock import FakeClock
 
 BASE = "http://localhost:8000"
@@ -107,9 +107,9 @@ def pass_through(*_: object) -> None:
 
 
 @pytest.fixture(scope="session")
-def real_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def real_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
     """Start one server for all modules that use the default settings."""
-    created = Server(tmp_path_factory.mktemp("served"))
+    created = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield created
     created.served.stop()
 

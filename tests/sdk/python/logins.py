@@ -13,8 +13,8 @@ from restante_agent.auth.login import log_in
 from restante_agent.auth.store import SavedLogin
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
-from tests.sdk.python.cli.test_login import Member
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.cli.test_login import InvitedMember
+from tests.sdk.python.real_server import PROJECT, SdkServer
 
 _STATE = "Library/Application Support" if sys.platform == "darwin" else ".local/state"
 
@@ -24,11 +24,11 @@ def get_state_dir(home: Path) -> Path:
 
 
 def log_in_home(
-    server: Server, home: Path, agent_id: str, *actions: str, member: Member | None = None
+    server: SdkServer, home: Path, agent_id: str, *actions: str, member: InvitedMember | None = None
 ) -> None:
     """Run the device flow for these actions in the project (default: read, claim, publish)."""
     url = server.served.settings["RESTANTE_PUBLIC_URL"]
-    person = member or Member(server, server.tenant, f"{uuid4()}@example.com")
+    person = member or InvitedMember(server.served, server.tenant, f"{uuid4()}@example.com")
     exchange = log_in(
         url,
         agent_id,

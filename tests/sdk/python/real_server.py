@@ -5,28 +5,23 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-import httpx2
-
-from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.services import create_service
-from restante.ids import Prefix, decode_id
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
 from restante_agent import AsyncClient, Client
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
+from tests.support.factories import enroll_tenant
+from tests.support.http_client import HttpClient
 from tests.support.processes import Process
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer
+from tests.support.world import Caller, verbs
 
 COMMAND = [sys.executable, "-m", "restante_agent"]
 PROJECT = "demo"
+DEFAULT_ACTIONS = ("read", "claim", "publish")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,14 +38,14 @@ class Account:
     def async_client(self, **options: Any) -> AsyncClient:
         return AsyncClient(self.url, self.client_id, self.client_secret, **options)
 
+    @property
+    def caller(self) -> Caller:
+        """A caller without the SDK, which has no token yet."""
+        return Caller(HttpClient(self.url), self.client_id, self.client_secret)
+
     def fetch_token(self) -> str:
         """Return an access token with all granted scopes."""
-        form = {"grant_type": "client_credentials", "scope": "granted"}
-        credentials = (self.client_id, self.client_secret)
-        response = httpx2.post(
-            f"{self.url}/oauth/token", data=form, auth=credentials, timeout=60, trust_env=False
-        )
-        return response.json()["access_token"]
+        return self.caller.signed_in("granted").token
 
     def environment(self, state: Path) -> dict[str, str]:
         inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
@@ -79,30 +74,27 @@ class Account:
         )
 
 
-class Server:
-    """A running server with one tenant and one project."""
+class SdkServer:
+    """A real server, seen through a new tenant with one project."""
 
-    def __init__(self, folder: Path, **settings: str) -> None:
-        database = f"sqlite:///{folder}/restante.sqlite3"
-        RestanteCommand(database).upgrade()
-        self.served = LiveServer(database, log=folder / "serve.log", settings=settings)
-        self.served.wait_until_ready()
-        self.command = self.served.command
-        self.tenant = self.command.create_tenant("sdk")
-        self.command.create_project(self.tenant, PROJECT)
-        self._count = 0
+    def __init__(self, served: LiveServer, *, require_signatures: bool = False) -> None:
+        served.wait_until_ready()
+        self.served, self.command = served, served.command
+        self._enrolled = enroll_tenant(
+            served.database, PROJECT, require_signatures=require_signatures
+        )
+        self.tenant = self._enrolled.public_id
 
-    def agent(self, *actions: str) -> Account:
+    def agent(self, *actions: str, name: str = "") -> Account:
         """Create an agent with these grants in the project (default: read, claim, publish)."""
-        self._count += 1
-        grants = tuple(f"agent:{PROJECT}:{v}" for v in actions or ("read", "claim", "publish"))
-        return self._create(create_agent, name=f"agent-{self._count}", grants=grants)
+        created = self._enrolled.agent(*verbs(PROJECT, *actions or DEFAULT_ACTIONS), name=name)
+        return Account(self.served.url, created.public_id, created.client_secret)
 
     def named_agent(
         self, name: str, *actions: str, project: str = PROJECT, **fields: Any
     ) -> Account:
         """Create an agent like `agent`, but through the admin API, which takes more `fields`."""
-        grants = [f"agent:{project}:{v}" for v in actions or ("read", "claim", "publish")]
+        grants = verbs(project, *actions or DEFAULT_ACTIONS)
         created = self.administer("POST", "agents", name=name, grants=grants, **fields)
         return Account(self.served.url, created["client_id"], created["client_secret"])
 
@@ -117,16 +109,10 @@ class Server:
         return self.service("tenant:agents:write", "tenant:grants:write", "tenant:callbacks:write")
 
     def service(self, *scopes: str) -> Account:
-        self._count += 1
-        return self._create(create_service, name=f"service-{self._count}", scopes=scopes)
-
-    @cached_property
-    def _database(self) -> Database:
-        return Database(make_engine(self.served.database_url, busy_seconds=30))
-
-    def _create(self, create: Callable[..., EnrolledClient], **fields: Any) -> Account:
-        """Create a client directly in the database, which is much faster than a command."""
-        tenant_id = decode_id(Prefix.TENANT, self.tenant)
-        created = self._database.run(lambda session: create(session, tenant_id, **fields))
-        self._database.engine.dispose()
+        created = self._enrolled.service(*scopes)
         return Account(self.served.url, created.public_id, created.client_secret)
+
+
+def start_sdk_server(folder: Path, **settings: str) -> SdkServer:
+    """Start a server on SQLite. The caller must stop its `served`."""
+    return SdkServer(LiveServer.in_folder(folder, settings=settings))

@@ -29,7 +29,7 @@ from restante_agent import (
 from restante_agent.cli.main import main
 from restante_agent.errors import RecipientRefused
 from tests.sdk.python.agents import running
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -38,14 +38,14 @@ HOSTILE = "\x1b[2J\x9b\u202e"
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    started = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield started
     started.served.kill()
 
 
 @pytest.fixture(scope="module")
-def asker(server: Server) -> Account:
+def asker(server: SdkServer) -> Account:
     return server.named_agent("asker")
 
 
@@ -83,7 +83,7 @@ def start_task(client: Client, name: str, peer: str) -> str:
 
 
 def test_ask_returns_the_result_or_the_reason(
-    server: Server, client: Client, tmp_path: Path
+    server: SdkServer, client: Client, tmp_path: Path
 ) -> None:
     def handle(delivery: Delivery) -> Any:
         return delivery.event.payload.get("echo", Reject("No echo."))
@@ -99,7 +99,7 @@ def test_ask_returns_the_result_or_the_reason(
         client.ask("nobody", {})
 
 
-def test_cancellation_and_expiry_raise_with_the_reason(server: Server, client: Client) -> None:
+def test_cancellation_and_expiry_raise_with_the_reason(server: SdkServer, client: Client) -> None:
     server.named_agent("offline")
     event_id = ask_without_waiting(client, "offline")
     client.events.cancel(event_id, reason="Too late.", project=PROJECT)
@@ -109,7 +109,7 @@ def test_cancellation_and_expiry_raise_with_the_reason(server: Server, client: C
         client.ask("offline", {}, expires_in_seconds=0.01)
 
 
-def test_late_answer_arrives_in_the_receipt_and_as_a_report(server: Server) -> None:
+def test_late_answer_arrives_in_the_receipt_and_as_a_report(server: SdkServer) -> None:
     slow = server.named_agent("slow")
     with server.named_agent("impatient").client() as client:
         event_id = ask_without_waiting(client, "slow", report=["completed"])
@@ -122,7 +122,7 @@ def test_late_answer_arrives_in_the_receipt_and_as_a_report(server: Server) -> N
     assert report.result == {"late": True}
 
 
-def test_ask_by_capability_follows_rerouting(server: Server, client: Client) -> None:
+def test_ask_by_capability_follows_rerouting(server: SdkServer, client: Client) -> None:
     with pytest.raises(AskFailed, match=r"unroutable.*Reason"):
         client.ask(capability="sum", payload={})
     first = server.named_agent("first", capabilities=["sum"])
@@ -138,7 +138,7 @@ def test_ask_by_capability_follows_rerouting(server: Server, client: Client) -> 
 
 
 def test_threaded_agents_that_ask_each_other_both_finish(
-    server: Server, client: Client, tmp_path: Path
+    server: SdkServer, client: Client, tmp_path: Path
 ) -> None:
     def handle(delivery: Delivery) -> Any:
         event = delivery.event
@@ -158,7 +158,7 @@ def test_threaded_agents_that_ask_each_other_both_finish(
 
 @pytest.mark.anyio
 async def test_async_agents_that_ask_each_other_both_finish(
-    server: Server, asker: Account, client: Client, tmp_path: Path
+    server: SdkServer, asker: Account, client: Client, tmp_path: Path
 ) -> None:
     async def serve(account: Account) -> None:
         async def handle(delivery: Delivery) -> Any:
@@ -181,7 +181,7 @@ async def test_async_agents_that_ask_each_other_both_finish(
 
 
 def test_commands_that_ask_each_other_both_finish(
-    server: Server, client: Client, tmp_path: Path
+    server: SdkServer, client: Client, tmp_path: Path
 ) -> None:
     peers = {"shell-a": "shell-b", "shell-b": "shell-a"}
     accounts = {name: server.named_agent(name) for name in peers}
@@ -199,7 +199,7 @@ def test_commands_that_ask_each_other_both_finish(
 
 
 def test_agent_that_always_asks_itself_stops_at_the_hop_limit(
-    server: Server, tmp_path: Path
+    server: SdkServer, tmp_path: Path
 ) -> None:
     server.administer("POST", "projects", slug="ring")
     server.administer("PATCH", "projects/ring", max_hops=2)
@@ -219,7 +219,7 @@ def test_agent_that_always_asks_itself_stops_at_the_hop_limit(
 
 @pytest.mark.parametrize("kind", ["name", "capability", "exec"])
 def test_chain_of_questions_unwinds_without_retries(
-    server: Server, tmp_path: Path, kind: str
+    server: SdkServer, tmp_path: Path, kind: str
 ) -> None:
     name = f"chain-{kind}"
     server.administer("POST", "projects", slug=name)
@@ -243,7 +243,7 @@ def test_chain_of_questions_unwinds_without_retries(
 
 @pytest.mark.parametrize("target", ["to", "capability"])
 def test_retry_with_an_idempotency_key_waits_for_the_same_question(
-    server: Server, command: Callable[..., Result], target: str
+    server: SdkServer, command: Callable[..., Result], target: str
 ) -> None:
     name = f"slow-{target}"
     server.named_agent(name, capabilities=[name])
@@ -254,7 +254,7 @@ def test_retry_with_an_idempotency_key_waits_for_the_same_question(
 
 
 def test_commands_explain_wrong_ids_scopes_and_reports(
-    server: Server, command: Callable[..., Result], tmp_path: Path
+    server: SdkServer, command: Callable[..., Result], tmp_path: Path
 ) -> None:
     def run_as(account: Account, *arguments: str) -> Result:
         return CliRunner().invoke(main, arguments, env=account.environment(tmp_path))
@@ -269,7 +269,7 @@ def test_commands_explain_wrong_ids_scopes_and_reports(
 
 
 def test_worker_and_stats_explain_the_throttle(
-    server: Server, client: Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    server: SdkServer, client: Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     account = server.named_agent("limited")
     server.administer("PATCH", f"agents/{account.client_id}", max_claims_per_hour=1)
@@ -283,7 +283,7 @@ def test_worker_and_stats_explain_the_throttle(
 
 
 def test_posts_and_assignments_get_the_cause_and_keys_ignore_it(
-    server: Server, client: Client
+    server: SdkServer, client: Client
 ) -> None:
     member = server.named_agent("member")
     room = client.rooms.create("team", ["member"])
@@ -316,7 +316,7 @@ def command(asker: Account, tmp_path: Path) -> Callable[..., Result]:
     return run
 
 
-def test_ask_receipt_and_agents_commands(server: Server, command: Callable[..., Result]) -> None:
+def test_ask_receipt_and_agents_commands(server: SdkServer, command: Callable[..., Result]) -> None:
     peer = server.named_agent("peer", capabilities=["peer"], description="Helps.")
     assert "Helps." in command("agents").stdout
     (entry,) = json.loads(command("agents", "--capability", "peer", "--json").stdout)["agents"]
@@ -339,7 +339,7 @@ def test_ask_receipt_and_agents_commands(server: Server, command: Callable[..., 
     command("ask", "--to", "nobody", "{}", code=3)
 
 
-def test_assignment_and_room_commands(server: Server, command: Callable[..., Result]) -> None:
+def test_assignment_and_room_commands(server: SdkServer, command: Callable[..., Result]) -> None:
     def run_json(*arguments: str) -> Any:
         return json.loads(command(*arguments, "--json").stdout)
 
@@ -362,7 +362,7 @@ def test_assignment_and_room_commands(server: Server, command: Callable[..., Res
     assert worker.client_id not in command("room", "show", room_id).stdout
 
 
-def test_ask_survives_a_server_restart(server: Server, client: Client) -> None:
+def test_ask_survives_a_server_restart(server: SdkServer, client: Client) -> None:
     survivor = server.named_agent("survivor")
     with ThreadPoolExecutor(1) as pool, survivor.client() as own:
         answer = pool.submit(client.ask, "survivor", {}, timeout=100)

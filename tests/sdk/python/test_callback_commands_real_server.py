@@ -9,20 +9,15 @@ import pytest
 from click.testing import CliRunner
 
 from restante_agent.cli.main import main
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer
 
 pytestmark = pytest.mark.slow
 
 
 def test_callback_with_a_failed_challenge_is_listed_and_removed(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
-    command = real_server.command
-    tenant = command.json("tenant", "create", "signed-webhooks")["tenant_id"]
-    command.create_project(tenant, PROJECT)
-    grants = (f"agent:{PROJECT}:claim", f"agent:{PROJECT}:callback")
-    created = command.create_agent(tenant, "receiver", grants=grants)
-    account = Account(real_server.served.url, created["client_id"], created["client_secret"])
+    account = SdkServer(real_server.served, require_signatures=True).agent("claim", "callback")
     secret_file = tmp_path / "secret"
     secret_file.write_text("s" * 32 + "\n")
 

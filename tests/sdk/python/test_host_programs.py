@@ -9,7 +9,7 @@ import pytest
 
 from tests.sdk.python import host_programs
 from tests.sdk.python.logins import get_state_dir, log_in_home
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 from tests.support.processes import Process
 
 pytestmark = pytest.mark.slow
@@ -17,7 +17,7 @@ ACTIONS = ("read", "claim", "publish", "memory")
 
 
 @pytest.mark.parametrize("name", [program.__name__ for program in host_programs.PROGRAMS])
-def test_program_succeeds_silently(real_server: Server, tmp_path: Path, name: str) -> None:
+def test_program_succeeds_silently(real_server: SdkServer, tmp_path: Path, name: str) -> None:
     agent = real_server.named_agent(name, *ACTIONS)
     log_in_home(real_server, tmp_path, agent.client_id, *ACTIONS)
     program = Process(

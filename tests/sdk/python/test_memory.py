@@ -27,7 +27,7 @@ from restante_agent import (
 from restante_agent.errors import CursorGone, RevisionGone, TurnConflict
 from restante_agent.types import MemoryEntry, MemoryWrite, Settlement, State
 from restante_agent.worker.journal import Journal, Position
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 
 pytestmark = pytest.mark.slow
 
@@ -35,8 +35,8 @@ ALL = ("read", "claim", "publish", "memory")
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    made = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    made = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield made
     made.served.stop()
 
@@ -50,7 +50,7 @@ def make_publication(account: Account, **members: Any) -> Publication:
     )
 
 
-def test_put_get_patch_and_delete(server: Server) -> None:
+def test_put_get_patch_and_delete(server: SdkServer) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         key = "répertoire/a b?#%"
@@ -75,7 +75,7 @@ def test_put_get_patch_and_delete(server: Server) -> None:
         assert client.inbox.state(lost.value.state_url).memory_revision == 4
 
 
-def test_service_writes_an_agents_memory(server: Server) -> None:
+def test_service_writes_an_agents_memory(server: SdkServer) -> None:
     agent, scribe = server.agent(*ALL), server.service("tenant:memory:write")
     with agent.client() as client, scribe.client() as writer:
         entry = writer.memory.put("k", 1, agent_id=agent.client_id)
@@ -83,7 +83,7 @@ def test_service_writes_an_agents_memory(server: Server) -> None:
         assert (event.type, event.payload["version"]) == ("memory_update", entry.version)
 
 
-def test_view_catches_up_with_the_server(server: Server) -> None:
+def test_view_catches_up_with_the_server(server: SdkServer) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         for number in range(25):
@@ -110,7 +110,7 @@ def test_view_catches_up_with_the_server(server: Server) -> None:
     anyio.run(likewise)
 
 
-def test_turn_applies_all_parts_or_none(server: Server) -> None:
+def test_turn_applies_all_parts_or_none(server: SdkServer) -> None:
     agent, other = server.agent(*ALL), server.agent()
     with agent.client() as client:
         client.publish_many([make_publication(agent), make_publication(agent)])
@@ -160,7 +160,7 @@ def handler_results(other: Account, seen: list[Delivery]) -> Any:
 
 
 @pytest.mark.parametrize("kind", ["blocking", "async"])
-def test_handler_can_return_turns(server: Server, tmp_path: Path, kind: str) -> None:
+def test_handler_can_return_turns(server: SdkServer, tmp_path: Path, kind: str) -> None:
     agent, other = server.agent(*ALL), server.agent()
     with agent.client() as client:
         client.publish_many([make_publication(agent, n=n) for n in range(4)])
@@ -199,7 +199,7 @@ def test_handler_can_return_turns(server: Server, tmp_path: Path, kind: str) -> 
         assert [e.payload["n"] for e in reading.events.list().events] == [10]
 
 
-def test_recovery_hook_receives_the_whole_state(server: Server, tmp_path: Path) -> None:
+def test_recovery_hook_receives_the_whole_state(server: SdkServer, tmp_path: Path) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         for number in range(5):
@@ -253,7 +253,7 @@ def test_view_is_cleared_when_the_epoch_changes() -> None:
     assert view.revision == 6
 
 
-def test_memory_commands(server: Server, tmp_path: Path) -> None:
+def test_memory_commands(server: SdkServer, tmp_path: Path) -> None:
     agent = server.agent(*ALL)
 
     def run(*words: str, stdin: str = "") -> tuple[int, str, str]:

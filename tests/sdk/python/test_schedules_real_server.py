@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from restante_agent import NotFound, Publication
 from restante_agent.cli.main import main
 from restante_agent.errors import ValidationFailed
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ class LosingTransport(httpx2.HTTPTransport):
         return response
 
 
-def test_client_manages_a_schedule_although_responses_are_lost(real_server: Server) -> None:
+def test_client_manages_a_schedule_although_responses_are_lost(real_server: SdkServer) -> None:
     account, transport = real_server.agent(), LosingTransport()
     event = Publication(recipients=account.client_id, payload={"type": "tick"})
     with account.client(
@@ -63,7 +63,7 @@ def test_client_manages_a_schedule_although_responses_are_lost(real_server: Serv
 
 
 def test_async_client_deletes_its_schedule_after_losing_the_publish_scope(
-    real_server: Server,
+    real_server: SdkServer,
 ) -> None:
     account = real_server.agent()
     event = Publication(recipients=account.client_id, type="tick", payload={})
@@ -81,7 +81,7 @@ def test_async_client_deletes_its_schedule_after_losing_the_publish_scope(
     anyio.run(create_and_delete)
 
 
-def test_schedule_commands(real_server: Server, tmp_path: Path) -> None:
+def test_schedule_commands(real_server: SdkServer, tmp_path: Path) -> None:
     account = real_server.agent()
 
     def run(*arguments: str, code: int = 0) -> str:

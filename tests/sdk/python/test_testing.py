@@ -32,13 +32,13 @@ from restante_agent import (
 from restante_agent.errors import Stopped
 from restante_agent.testing import make_delivery
 from restante_agent.types import RunReport
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer
 
 QUESTION = Ask("approvals", {"text": "Refund?", "proposal": 80})
 
 
 @pytest.mark.slow
-def test_delivery_matches_a_real_one_before_and_after_a_question(real_server: Server) -> None:
+def test_delivery_matches_a_real_one_before_and_after_a_question(real_server: SdkServer) -> None:
     with real_server.agent().client() as client, real_server.agent().client() as other:
         client.publish(client.agent_id, {"order": 7}, ordering_key="k")
         (first,) = client.claim().events

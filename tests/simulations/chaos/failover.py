@@ -25,9 +25,6 @@ from pathlib import Path
 from typing import Any
 
 from restante.lifecycle import State
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.end_to_end.acceptance.seeds import say
 from tests.simulations.chaos.checker import Violation
 from tests.simulations.chaos.proxy import Proxy
@@ -39,9 +36,11 @@ from tests.support.databases.replication import (
     wait_until_caught_up,
 )
 from tests.support.databases.servers import DatabaseServer
+from tests.support.deployment import Deployment
 from tests.support.ports import free_port
 from tests.support.serving import LiveServer, RestanteCommand, UnforkedServer
 from tests.support.waiting import wait_until
+from tests.support.world import Caller
 
 DATABASE = "restante"
 WAIT_SECONDS = 60.0
@@ -199,9 +198,10 @@ class FailoverRun:
         if not self._within(WAIT_SECONDS, self._is_served):
             self._report("recovers", "A host did not recover after `restante db restored`.")
             return
-        status, body = self._get(f"inbox?after_cursor={before['cursor']}&epoch={before['epoch']}")
-        if (status, body.get("reason")) != (410, "epoch"):
-            self._report("new_epoch", f"A reader with the old epoch got {status}.")
+        cursor = f"after_cursor={before['cursor']}&epoch={before['epoch']}"
+        response = self._deployment.agent.get(f"A/inbox?{cursor}")
+        if (response.status_code, response.json.get("reason")) != (410, "epoch"):
+            self._report("new_epoch", f"A reader with the old epoch got {response.status_code}.")
 
     def rebuild_replica(self) -> None:
         """Replace the lost server. The primary's restart must not raise an alarm."""
@@ -219,9 +219,7 @@ class FailoverRun:
 
     @contextmanager
     def _load(self) -> Iterator[None]:
-        self._deployment.tokens.clear()  # A long run outlasts them.
-        for client in (self._deployment.producer, self._deployment.agent):
-            self._deployment.token(client)
+        self._deployment.renew_tokens()  # A long run outlasts them.
         stop = threading.Event()
 
         def repeat(step: Callable[[], None]) -> None:
@@ -242,41 +240,33 @@ class FailoverRun:
 
     def _publish(self) -> None:
         deployment = self._deployment
-        body = {
-            "recipients": [deployment.agent["agent_id"]],
-            "project": "p",
-            "type": "t",
-            "payload": {},
-        }
-        response = self._post(f"{deployment.served.url}/api/v1/events", deployment.producer, body)
+        response = self._post("events", deployment.producer, deployment.build_event())
         for event in (response or {}).get("events", ()):
             self._accept("publish", event["event_id"], event["sequence_number"])
 
     def _consume(self) -> None:
         deployment = self._deployment
-        response = self._post(deployment.address("inbox/claim"), deployment.agent, {"limit": 3})
+        response = self._post("A/inbox/claim", deployment.agent, {"limit": 3})
         for event in (response or {}).get("events", ()):
             event_id, generation = event["event_id"], event["claim_generation"]
             self._accept("claim", event_id, generation)
-            url = deployment.address(f"inbox/{event_id}/ack")
-            if self._post(url, deployment.agent, {"claim_generation": generation}) is not None:
+            path = f"A/inbox/{event_id}/ack"
+            if self._post(path, deployment.agent, {"claim_generation": generation}) is not None:
                 self._accept("ack", event_id, generation)
 
-    def _post(self, url: str, client: dict[str, Any], body: object) -> dict[str, Any] | None:
-        status, response = call(url, self._deployment.token(client), body)
-        if status == 500:
-            self.history.server_errors.append(f"{url} returned 500.")
-        return response if status < 300 else None
+    def _post(self, path: str, caller: Caller, body: object) -> dict[str, Any] | None:
+        response = caller.post(path, body)
+        if response.status_code == 500:
+            self.history.server_errors.append(f"{caller.address(path)} returned 500.")
+        return response.json if response.status_code < 300 else None
 
     def _accept(self, verb: str, event_id: str, number: int) -> None:
         self.history.accepted.append(Accepted(verb, event_id, number, time.monotonic()))
 
-    def _get(self, path: str) -> tuple[int, dict[str, Any]]:
-        return call(self._deployment.address(path), self._deployment.token(self._deployment.agent))
-
     def _state(self) -> dict[str, Any]:
+        agent = self._deployment.agent
         return wait_until(
-            lambda: (response := self._get("state"))[0] == 200 and response[1],
+            lambda: (response := agent.get("A/state")).status_code == 200 and response.json,
             "the state of the inbox",
             timeout_seconds=WAIT_SECONDS,
         )
@@ -291,7 +281,7 @@ class FailoverRun:
         )
 
     def _readiness(self) -> set[str]:
-        return {call(f"{host.url}/health/ready")[1]["status"] for host in self._hosts}
+        return {host.client.get("/health/ready").json["status"] for host in self._hosts}
 
     def _is_served(self) -> bool:
         return self._readiness() == {"ready"}
@@ -324,14 +314,9 @@ def run_failovers(
         for number, workers in enumerate((2, 1)):
             host_settings = node_settings(settings, folder, number)
             log = folder / f"serve-{number}.log"
-            hosts.append(
-                UnforkedServer(servers.url, log=log, workers=workers, settings=host_settings)
-            )
-            stack.callback(hosts[-1].kill)
-            hosts[-1].wait_until_ready()
-        engine = make_engine(servers.url)
-        run = FailoverRun(servers, Deployment(Database(engine), hosts[0]), hosts, seed)
-        engine.dispose()
+            host = UnforkedServer(servers.url, log=log, workers=workers, settings=host_settings)
+            hosts.append(stack.enter_context(host))
+        run = FailoverRun(servers, Deployment(hosts[0]), hosts, seed)
         steps = [run.promote_current_replica, run.promote_lagging_replica, run.rebuild_replica]
         for step in (steps * rounds)[:-1]:
             if not run.found:

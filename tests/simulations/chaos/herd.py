@@ -25,18 +25,16 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import AuthenticatedClient
-from restante.accounts.projects import create_project
-from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
 from restante.ids import Prefix, encode_id, new_ids
 from restante.models.accounts import Client, GrantedScope, PrincipalKind
 from restante.models.auth import Credential
 from restante.models.inbox import Inbox
 from restante.permissions.scopes import parse_scope
-from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.support.databases.servers import start
+from tests.support.factories import enroll_tenant
 from tests.support.processes import raise_open_file_limit
 from tests.support.programs.unavailable import Unavailable
 from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand, UnforkedServer
@@ -126,8 +124,7 @@ class Herd:
 def add_agent(database: Database, issuer: str, count: int) -> list[Agent]:
     """Create `count` agents, then issue their ten-minute tokens."""
     scopes = [scope for text in SCOPES if (scope := parse_scope(text)) is not None]
-    tenant_id = database.run(lambda s: create_tenant(s, "herd", require_signatures=False).id)
-    database.run(lambda s: create_project(s, tenant_id, "main"))
+    tenant_id = enroll_tenant(database, "main").id
     clients = database.run(lambda s: _clients(s, tenant_id, count))
     keys = TokenKeys(issuer, [SECRET_KEY])
     issued = database.run(lambda s: [keys.issue(s, client, scopes) for client in clients])
@@ -242,11 +239,8 @@ def main(argv: Sequence[str] | None = None) -> None:
             url = server.create_database("restante")
             RestanteCommand(url).upgrade()
             served = UnforkedServer(url, log=Path(folder) / "serve.log", workers=2)
-            stack.callback(served.kill)
-            served.wait_until_ready()
-            engine = make_engine(url)
-            agents = add_agent(Database(engine), served.url, args.agents)
-            engine.dispose()
+            stack.enter_context(served)
+            agents = add_agent(served.database, served.url, args.agents)
             herd = Herd(served.port, agents, random.Random(seed))
             found = asyncio.run(stampede(herd, served))
     except Unavailable as error:

@@ -16,12 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.end_to_end.acceptance.seeds import say
 from tests.simulations.chaos.restored_features import drill_features
 from tests.support.databases.servers import start
+from tests.support.deployment import Deployment
 from tests.support.programs.unavailable import Unavailable
 from tests.support.serving import LiveServer, RestanteCommand
 
@@ -91,13 +89,12 @@ class Reader:
         """Return the IDs of all unread events."""
         seen: list[str] = []
         while True:
-            token = self.deployment.token(self.deployment.agent)
-            query = f"inbox?after_cursor={self.cursor}&limit=3"
-            status, told = call(self.deployment.address(query), token)
+            response = self.deployment.agent.get(f"A/inbox?after_cursor={self.cursor}&limit=3")
+            status, told = response.status_code, response.json
             if status == 410:
                 assert told["state_url"], told
                 self.gone += 1
-                self.cursor = call(self.deployment.address("state"), token)[1]["cursor"]
+                self.cursor = self.deployment.agent.get("A/state").json["cursor"]
                 continue
             assert status == 200, told
             seen += [event["event_id"] for event in told["events"]]
@@ -109,33 +106,35 @@ class Reader:
 def drill(backend: str, folder: Path) -> None:
     """Run the restore drill on a new database."""
     with place(backend, folder) as here:
-        settings = {"RESTANTE_INSTANCE": str(folder / "instance")}
-        engine = make_engine(here.url, busy_seconds=5)
-        deployment = Deployment(Database(engine), None)  # type: ignore[arg-type]  # nothing is served yet
-        engine.dispose()
-        with served(here, deployment, folder, settings):
+        with serve_and_stop(here, folder) as server:
+            deployment = Deployment(server)
             for number in range(BEFORE):
                 deployment.publish(payload={"n": number})
-            early, held = Reader(deployment, 0), deployment.claim(limit=1, lease_seconds=3_000)[0]
+            early, held = (
+                Reader(deployment, 0),
+                deployment.agent.claim(limit=1, lease_seconds=3_000)[0],
+            )
             assert len(early.read()) == BEFORE
             if backend == "sqlite":  # Its backup works while the server runs.
                 here.keep()
         if backend != "sqlite":
             here.keep()
-        with served(here, deployment, folder, settings):
+        with serve_and_stop(here, folder) as server:
+            deployment.renew_tokens(server)
             lost = [deployment.publish(payload={"lost": number}) for number in range(LOST)]
             late = Reader(deployment, BEFORE)
             assert late.read() == [event["event_id"] for event in lost]
-            lost_claim = deployment.claim(limit=1, lease_seconds=3_000)[0]
+            lost_claim = deployment.agent.claim(limit=1, lease_seconds=3_000)[0]
         here.put_back()
-        with served(here, deployment, folder, settings):
+        with serve_and_stop(here, folder) as server:
+            deployment.renew_tokens(server)
             new = [deployment.publish(payload={"new": n}) for n in range(AFTER)]
             _go_on(deployment, [early, late, Reader(deployment, 0), Reader(deployment, BEFORE - 1)])
             _settle_nothing_of_then(deployment, held, lost_claim)
             after = [deployment.publish()["event_id"] for _ in range(2)]
             for reader in (early, late):
                 assert reader.read() == after
-            taken = {event["event_id"] for event in deployment.claim(limit=100)}
+            taken = {event["event_id"] for event in deployment.agent.claim(limit=100)}
             assert {event["event_id"] for event in new} <= taken
             assert min(event["sequence_number"] for event in new) > BEFORE + LOST
 
@@ -152,18 +151,11 @@ def drill_full_tenant(backend: str, folder: Path) -> None:
 
 
 @contextmanager
-def served(
-    here: RestorableDatabase, deployment: Deployment, folder: Path, settings: dict[str, str]
-) -> Iterator[None]:
-    """Run the server with fresh tokens, and stop it gracefully afterwards."""
-    one = deployment.served = LiveServer(here.url, log=folder / "serve.log", settings=settings)
-    deployment.tokens.clear()
-    try:
-        one.wait_until_ready()
-        yield
-        one.stop()
-    finally:
-        one.kill()
+def serve_and_stop(here: RestorableDatabase, folder: Path) -> Iterator[LiveServer]:
+    """Run the server, and stop it gracefully afterwards."""
+    with LiveServer.in_folder(folder, here.url) as server:
+        yield server
+        server.stop()
 
 
 def _go_on(deployment: Deployment, readers: list[Reader]) -> None:
@@ -177,14 +169,13 @@ def _go_on(deployment: Deployment, readers: list[Reader]) -> None:
 
 
 def _settle_nothing_of_then(deployment: Deployment, *claims: dict[str, Any]) -> None:
-    token = deployment.token(deployment.agent)
     for claim in claims:
         order = {"claim_generation": claim["claim_generation"]}
-        status, told = call(deployment.address(f"inbox/{claim['event_id']}/ack"), token, order)
-        assert (status, told["type"]) in (
+        response = deployment.agent.post(f"A/inbox/{claim['event_id']}/ack", order)
+        assert (response.status_code, response.json["type"]) in (
             (409, "/problems/stale-claim"),
             (404, "/problems/not-found"),
-        ), told
+        ), response.text
 
 
 def main() -> None:

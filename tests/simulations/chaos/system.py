@@ -17,10 +17,10 @@ from pathlib import Path
 
 from sqlalchemy import text
 
-from restante.ids import Prefix, decode_id, encode_id
+from restante.accounts.enrollment import EnrolledClient
+from restante.ids import Prefix, encode_id
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.accounts import Accounts, create_accounts_in
 from tests.simulations.chaos.clocks import off_by
 from tests.simulations.chaos.database_state import DatabaseState, read_database_state
 from tests.simulations.chaos.disk import small
@@ -31,6 +31,7 @@ from tests.simulations.chaos.storage import Storage, start_storage
 from tests.simulations.chaos.webhooks import Receiver, Webhooks
 from tests.support.databases.per_worker import inspection_engine
 from tests.support.databases.servers import DatabaseServer
+from tests.support.factories import enroll_tenant
 from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
@@ -42,6 +43,7 @@ from tests.support.serving import (
     environment,
     scratch,
 )
+from tests.support.world import verbs
 
 DATABASE = "restante"
 RETENTION_SECONDS = 5
@@ -83,15 +85,17 @@ class Workload:
     webhooks: int = 2
 
 
-def create_clients(database: Database, workload: Workload) -> Accounts:
+@dataclass(frozen=True, slots=True)
+class WorkloadAccounts:
+    agents: list[EnrolledClient]
+    producer: EnrolledClient
+
+
+def create_clients(database: Database, workload: Workload) -> WorkloadAccounts:
     """Create the tenant, the agents and the service with the scopes that the clients need."""
-    return create_accounts_in(
-        database,
-        PROJECT,
-        workload.agents + workload.webhooks,
-        verbs=(*AGENT_VERBS, "callback"),
-        service_scopes=SERVICE_SCOPES,
-    )
+    tenant, grants = enroll_tenant(database, PROJECT), verbs(PROJECT, *AGENT_VERBS, "callback")
+    agents = [tenant.agent(*grants) for _ in range(workload.agents + workload.webhooks)]
+    return WorkloadAccounts(agents, tenant.service(*SERVICE_SCOPES))
 
 
 @dataclass(repr=False)
@@ -106,7 +110,7 @@ class SystemUnderTest:
     nodes: list[LiveServer]
     web_proxies: list[Proxy]
     env: Mapping[str, str]
-    accounts: Accounts
+    accounts: WorkloadAccounts
     webhooks: Webhooks
     maintainer: Process = field(init=False)
     clients: dict[str, Process] = field(default_factory=dict)
@@ -150,9 +154,9 @@ class SystemUnderTest:
             "start": self.starts,
             "seed": self.seed,
             "port": self.web_proxies[self.starts % len(self.web_proxies)].port,
-            "client_id": member.client_id,
+            "client_id": member.public_id,
             "client_secret": member.client_secret,
-            "agents": [agent.client_id for agent in agents],
+            "agents": [agent.public_id for agent in agents],
             "webhook_agents": [encode_id(Prefix.AGENT, agent) for agent in self.webhooks.active],
             "journal": str(self.folder / f"{name}.jsonl"),
             "stop": str(self.stop_file),
@@ -257,7 +261,7 @@ def system(
         skew = hours_off[0] if hours_off and backend == "sqlite" else 0
         webhooks = Webhooks(storage, receiver, timedelta(hours=skew))
         for agent in accounts.agents[workload.agents :]:
-            webhooks.register(decode_id(Prefix.AGENT, agent.client_id) or b"")
+            webhooks.register(agent.id)
         nodes, web_proxies = [], []
         ports = [free_port() for _ in range(2 if backend == "cluster" else web_nodes)]
         settings["RESTANTE_PUBLIC_URL"] = f"http://127.0.0.1:{ports[0]}"

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import urllib.error
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from werkzeug.test import TestResponse
 
 from restante.errors import CommitsLost
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante.storage.transaction import Database
-from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.simulations.chaos.failover import Accepted, History, Replicated, replicated
 from tests.support.databases.replication import wait_until_caught_up
+from tests.support.deployment import Deployment
 from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
 
@@ -30,20 +29,11 @@ def servers(backend: str, tmp_path: Path) -> Iterator[Replicated]:
         yield both
 
 
-def fetch_metrics(served: LiveServer) -> str:
-    with urllib.request.urlopen(f"{served.url}/metrics") as response:
-        return str(response.read().decode())
-
-
-def assert_loss_is_reported(served: LiveServer, url: str, token: str) -> None:
-    with pytest.raises(urllib.error.HTTPError) as refusal:
-        urllib.request.urlopen(
-            urllib.request.Request(url, None, {"Authorization": f"Bearer {token}"})
-        )
-    with refusal.value as response:
-        assert (response.code, "Retry-After" in response.headers) == (503, True)
-    assert call(f"{served.url}/health/ready") == (503, {"status": "commits_lost"})
-    wait_until(lambda: "commits_lost 1.0" in fetch_metrics(served), "the metric")
+def assert_loss_is_reported(served: LiveServer, refusal: TestResponse) -> None:
+    assert (refusal.status_code, "Retry-After" in refusal.headers) == (503, True)
+    ready = served.client.get("/health/ready")
+    assert (ready.status_code, ready.json) == (503, {"status": "commits_lost"})
+    wait_until(lambda: "commits_lost 1.0" in served.client.get("/metrics").text, "the metric")
     assert served.log.read_text().count("`restante db restored`") == 1
     assert "has lost committed transactions" in served.command.run("doctor").stdout
 
@@ -55,10 +45,10 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
 ) -> None:
     served = serve(servers.url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
     engine = make_engine(servers.url)
-    deployment = Deployment(Database(engine), served)
-    token = deployment.token(deployment.agent)
+    deployment = Deployment(served)
+    agent = deployment.agent
     deployment.publish()
-    epoch = call(deployment.address("state"), token)[1]["epoch"]
+    epoch = agent.get("A/state").json["epoch"]
     reader = Database(engine)  # Another host's process, which never writes.
     reader.detect_lost_commits(LostCommitDetector())
     reader.run(database_now)
@@ -67,40 +57,32 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     servers.switch_without_loss()
     served.wait_until_ready()
     assert deployment.publish()["sequence_number"] == 2
-    assert call(deployment.address("state"), token)[1]["epoch"] == epoch
+    assert agent.get("A/state").json["epoch"] == epoch
 
     # A read-only replica that is behind is only unavailable.
     servers.stop_replication()
     assert deployment.publish()["sequence_number"] == 3
     servers.switch()
-    assert call(deployment.address("state"), token)[0] == 503
+    assert agent.get("A/state").status_code == 503
     servers.primary.execute("START REPLICA")
     wait_until_caught_up(servers.replica, servers.primary)
-    wait_until(lambda: call(deployment.address("state"), token)[0] == 200, "reads from the replica")
+    wait_until(lambda: agent.get("A/state").status_code == 200, "reads from the replica")
     servers.switch()
     served.wait_until_ready()
 
     # Two events and a claim are lost.
     servers.stop_replication()
     assert [deployment.publish()["sequence_number"] for _ in range(2)] == [4, 5]
-    (held,) = deployment.claim(limit=1)
+    (held,) = agent.claim(limit=1)
     reader.run(database_now)
-    ack = deployment.address(f"inbox/{held['event_id']}/ack")
+    ack = f"A/inbox/{held['event_id']}/ack"
     stale = {"claim_generation": held["claim_generation"]}
-    read_on = deployment.address(f"inbox?after_cursor=5&epoch={epoch}")
+    read_on = f"A/inbox?after_cursor=5&epoch={epoch}"
     servers.fail_over()
-    event = {
-        "recipients": [deployment.agent["agent_id"]],
-        "project": "p",
-        "type": "t",
-        "payload": {},
-    }
-    assert (
-        call(f"{served.url}/api/v1/events", deployment.token(deployment.producer), event)[0] == 503
-    )
-    assert call(deployment.address("inbox/claim"), token, {})[0] == 503
-    assert call(ack, token, stale)[0] == 503
-    assert_loss_is_reported(served, read_on, token)
+    assert deployment.producer.post("events", deployment.build_event()).status_code == 503
+    assert agent.post("A/inbox/claim", {}).status_code == 503
+    assert agent.post(ack, stale).status_code == 503
+    assert_loss_is_reported(served, agent.get(read_on))
 
     # A process that only read the lost commits notices by itself.
     servers.primary.execute("UPDATE restante.restante_database_epoch SET commits_lost_at = NULL")
@@ -110,12 +92,12 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
 
     workers = served.worker_pids()
     served.command.text("db", "restored")
-    status, problem = call(read_on, token)
-    assert (status, problem["reason"]) == (410, "epoch")
+    gone = agent.get(read_on)
+    assert (gone.status_code, gone.json["reason"]) == (410, "epoch")
     assert deployment.publish()["sequence_number"] > 5
-    again = wait_until(lambda: deployment.claim(limit=1), "a claim")[0]
+    again = wait_until(lambda: agent.claim(limit=1), "a claim")[0]
     assert again["event_id"] == held["event_id"]
-    assert call(ack, token, stale)[0] == 409
+    assert agent.post(ack, stale).status_code == 409
     assert served.worker_pids() == workers
 
 

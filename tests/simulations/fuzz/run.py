@@ -125,8 +125,7 @@ def start_server(backend: str, folder: Path, seed: int) -> Iterator[FuzzRun]:
         served = UnforkedServer(
             url, log=folder / "serve.log", workers=workers, port=port, settings=settings
         )
-        stack.callback(served.kill)
-        served.wait_until_ready()
+        stack.enter_context(served)
         # A second application in this process creates the test tenants in the server's database.
         world = stack.enter_context(open_world(url, {"public_url": served.url}))
         yield FuzzRun(served, Targets(world), seed)

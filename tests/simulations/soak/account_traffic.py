@@ -17,7 +17,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.operations.tenant_delete import delete_tenant, start_deletion
 from tests.blueprints.support.browser_logins import REDIRECT_URI, VERIFIER
 from tests.blueprints.support.callbacks import SECRET
-from tests.simulations.soak.installation import Caller, Console, Installation
+from tests.simulations.soak.installation import Console, Installation, SoakCaller
 
 PAGES = (
     *("/overview", "/inboxes", "/events", "/quarantine", "/jobs", "/questions"),
@@ -29,7 +29,7 @@ PAGES = (
 
 
 def browse_console(site: Installation, name: str) -> None:
-    event_id = site.admin.publish("python", correlation_id=name)
+    event_id = site.admin.publish_to("python", correlation_id=name)
     for page in PAGES:
         path = page.format(name=name, agent=site.agents["python"].id, event=event_id)
         site.console.send("GET", path)
@@ -52,11 +52,11 @@ def send_bad_requests(site: Installation, name: str) -> None:
 
 
 def erase_event(site: Installation, name: str) -> None:
-    event_id = site.agents["sender"].publish(
+    event_id = site.agents["sender"].publish_to(
         "javascript", correlation_id=name, ordering_key=name, report=["completed"]
     )
     site.admin.wait_for(event_id)
-    site.admin.call("POST", f"/admin/events/{event_id}/erase", reason="requested")
+    site.admin.call_json("POST", f"admin/events/{event_id}/erase", reason="requested")
 
 
 def log_in(site: Installation, name: str) -> None:
@@ -65,7 +65,7 @@ def log_in(site: Installation, name: str) -> None:
         _log_in_device(site, console)
         _log_in_browser(site, console, name)
     agent = site.agents["idle"]
-    form = {"token": agent.fetch_token()}
+    form = {"token": agent.signed_in("granted").token}
     for path in ("/oauth/introspect", "/oauth/revoke"):
         site.web.send("POST", path, data=form, auth=(agent.id, agent.secret))
 
@@ -120,10 +120,10 @@ def replace_agent(site: Installation, name: str) -> None:
         _use_agent(site.admin, agent, name)
         _use_keys(site, agent, name)
         callback_id = site.register_callback(agent, "notify")
-        agent.call("POST", f"/agents/me/callbacks/{callback_id}/secret", secret=SECRET)
+        agent.call_json("POST", f"agents/me/callbacks/{callback_id}/secret", secret=SECRET)
     finally:
-        site.admin.call("POST", f"/admin/agents/{agent.id}/remove")
-        site.admin.call("POST", f"/admin/agents/{agent.id}/erase", reason="requested")
+        site.admin.call_json("POST", f"admin/agents/{agent.id}/remove")
+        site.admin.call_json("POST", f"admin/agents/{agent.id}/erase", reason="requested")
 
 
 def replace_tenant(site: Installation, name: str) -> None:
@@ -138,22 +138,22 @@ def replace_tenant(site: Installation, name: str) -> None:
         delete_tenant(database, tenant_id, audit=IN_PROCESS, report=lambda *_: None)
 
 
-def _use_agent(admin: Caller, agent: Caller, name: str) -> None:
+def _use_agent(admin: SoakCaller, agent: SoakCaller, name: str) -> None:
     for _ in range(2):
-        admin.publish(agent.id, name, ordering_key=name, correlation_id=name)
-    agent.call("GET", "/agents/me/inbox")
-    (event,) = agent.call("POST", "/agents/me/inbox/claim", limit=1)["events"]
-    path = f"/agents/me/inbox/{event['event_id']}/release"
-    agent.call("POST", path, claim_generation=1, outage={"reason": name})
-    agent.call("PUT", f"/agents/me/memory/main/{name}", value=1)
+        admin.publish_to(agent.id, name, ordering_key=name, correlation_id=name)
+    agent.call_json("GET", "agents/me/inbox")
+    (event,) = agent.call_json("POST", "agents/me/inbox/claim", limit=1)["events"]
+    path = f"agents/me/inbox/{event['event_id']}/release"
+    agent.call_json("POST", path, claim_generation=1, outage={"reason": name})
+    agent.call_json("PUT", f"agents/me/memory/main/{name}", value=1)
 
 
-def _use_keys(site: Installation, agent: Caller, name: str) -> None:
+def _use_keys(site: Installation, agent: SoakCaller, name: str) -> None:
     key = ECKey.generate_key("P-256")
     public = key.as_dict(private=False)
-    agent.call("POST", "/agents/me/signing-keys", public_jwk=public)
-    path = f"/admin/agents/{agent.id}/credentials"
-    site.admin.call("POST", path, type="public_jwk", public_jwk=public)
+    agent.call_json("POST", "agents/me/signing-keys", public_jwk=public)
+    path = f"admin/agents/{agent.id}/credentials"
+    site.admin.call_json("POST", path, type="public_jwk", public_jwk=public)
     claims = {
         "iss": agent.id,
         "sub": agent.id,

@@ -60,10 +60,12 @@ def publish_with_options(site: Installation, name: str) -> None:
     ]
     site.sdk.publish_many(events)
     site.sdk.publish(_build_event(*WORKERS, delay_seconds=10, supersedes_key=name))
-    cancelled = site.admin.publish("offline", delay_seconds=600, ordering_key=f"{name}-cancelled")
-    site.admin.call("POST", f"/events/{cancelled}/cancel", reason="obsolete")
-    site.admin.publish("offline", name, payload={"text": "x" * 100_000})
-    site.admin.call("POST", "/admin/events/cancel", filter={"type": name}, reason="obsolete")
+    cancelled = site.admin.publish_to(
+        "offline", delay_seconds=600, ordering_key=f"{name}-cancelled"
+    )
+    site.admin.call_json("POST", f"events/{cancelled}/cancel", reason="obsolete")
+    site.admin.publish_to("offline", name, payload={"text": "x" * 100_000})
+    site.admin.call_json("POST", "admin/events/cancel", filter={"type": name}, reason="obsolete")
 
 
 def fail_and_recover(site: Installation, name: str) -> None:
@@ -74,17 +76,17 @@ def fail_and_recover(site: Installation, name: str) -> None:
 
 
 def triage_quarantine(site: Installation, name: str) -> None:
-    admin, path = site.admin, "/admin/quarantine"
-    ids = [admin.publish(worker, "reject", correlation_id=name) for worker in WORKERS * 2]
+    admin, path = site.admin, "admin/quarantine"
+    ids = [admin.publish_to(worker, "reject", correlation_id=name) for worker in WORKERS * 2]
     for event_id in ids:
         admin.wait_for(event_id, "quarantined")
-    admin.call("GET", path)
-    admin.call("POST", f"{path}/discard", event_ids=ids[3:], reason=name)
+    admin.call_json("GET", path)
+    admin.call_json("POST", f"{path}/discard", event_ids=ids[3:], reason=name)
     fixed = {"payload": {"fixed": 1}}
-    admin.call("POST", f"{path}/redrive", event_ids=ids[2:3], reason=name, amend=fixed)
-    admin.call("POST", f"{path}/redrive", event_ids=ids[:2], reason=name, canary=True)
+    admin.call_json("POST", f"{path}/redrive", event_ids=ids[2:3], reason=name, amend=fixed)
+    admin.call_json("POST", f"{path}/redrive", event_ids=ids[:2], reason=name, canary=True)
     wait_until(
-        lambda: any(admin.call("GET", f"/events/{id_}")["result"] for id_ in ids[:2]),
+        lambda: any(admin.call_json("GET", f"events/{id_}")["result"] for id_ in ids[:2]),
         "the first redriven event",
         interval_seconds=1,
     )
@@ -93,22 +95,22 @@ def triage_quarantine(site: Installation, name: str) -> None:
 def abandon_lease(site: Installation, name: str) -> None:
     """Let a lease expire, and then report an outage that lasts until the next call."""
     agent = site.agents["manual"]
-    event_id = site.admin.publish("manual")
-    agent.call("POST", "/agents/me/inbox/claim", lease_seconds=1, consumer=name, claim_id=name)
-    for event in agent.call("POST", "/agents/me/inbox/claim", wait_seconds=30)["events"]:
-        path = f"/agents/me/inbox/{event['event_id']}/ack"
-        agent.call("POST", path, claim_generation=event["claim_generation"], run={})
+    event_id = site.admin.publish_to("manual")
+    agent.call_json("POST", "agents/me/inbox/claim", lease_seconds=1, consumer=name, claim_id=name)
+    for event in agent.call_json("POST", "agents/me/inbox/claim", wait_seconds=30)["events"]:
+        path = f"agents/me/inbox/{event['event_id']}/ack"
+        agent.call_json("POST", path, claim_generation=event["claim_generation"], run={})
     site.admin.wait_for(event_id)
 
-    event_id = site.admin.publish("manual")
-    agent.call("POST", "/agents/me/inbox/claim", limit=1)
-    path = f"/agents/me/inbox/{event_id}/release"
-    agent.call("POST", path, claim_generation=1, outage={"reason": name})
-    site.admin.call("POST", f"/events/{event_id}/cancel", reason="obsolete")
+    event_id = site.admin.publish_to("manual")
+    agent.call_json("POST", "agents/me/inbox/claim", limit=1)
+    path = f"agents/me/inbox/{event_id}/release"
+    agent.call_json("POST", path, claim_generation=1, outage={"reason": name})
+    site.admin.call_json("POST", f"events/{event_id}/cancel", reason="obsolete")
 
 
 def read_inbox(site: Installation, name: str) -> None:
-    site.agents["sender"].call("GET", "/agents/me/inbox?limit=10")
+    site.agents["sender"].call_json("GET", "agents/me/inbox?limit=10")
 
 
 def assign_work(site: Installation, name: str) -> None:
@@ -133,19 +135,19 @@ def use_memory(site: Installation, name: str) -> None:
     site.sdk.memory.patch(name, {"b": 2})
     assert site.sdk.memory.get(name).value == {"a": 1, "b": 2}
     site.sdk.memory.delete(name)
-    site.agents["sender"].call("GET", "/agents/me/state")
+    site.agents["sender"].call_json("GET", "agents/me/state")
 
 
 def use_schedules(site: Installation, name: str) -> None:
     created = site.sdk.schedules.create(name, "0 3 * * *", _build_event("offline"))
     site.sdk.schedules.delete(created.schedule_id, project="main")
-    running = site.agents["sender"].call("GET", f"/schedules/{site.schedule_id}")
+    running = site.agents["sender"].call_json("GET", f"schedules/{site.schedule_id}")
     active_at = datetime.fromisoformat(running["last_published_at"] or running["created_at"])
     assert datetime.now(UTC) - active_at < MAX_SILENCE, "The schedule has stopped."
 
 
 def ask_person(site: Installation, name: str) -> None:
-    answered, _ = (site.admin.publish("people", payload={"text": name}) for _ in range(2))
+    answered, _ = (site.admin.publish_to("people", payload={"text": name}) for _ in range(2))
     site.console.send("GET", f"/questions/{answered}")
     site.console.submit(f"/questions/{answered}", decision="respond", response="Yes")
     site.admin.wait_for(answered)
@@ -166,7 +168,7 @@ def receive_webhook(site: Installation, name: str) -> None:
 
 def deliver_webhook(site: Installation, name: str) -> None:
     for kind in (name, "fail"):
-        site.admin.wait_for(site.admin.publish("webhook", kind))
+        site.admin.wait_for(site.admin.publish_to("webhook", kind))
 
 
 def call_a2a(site: Installation, name: str) -> None:
@@ -195,8 +197,8 @@ def relay_outbox(site: Installation, name: str) -> None:
     with closing(sqlite3.connect(site.outbox, timeout=30)) as connection, connection:
         for worker in WORKERS:
             enqueue(connection, _build_event(worker, ordering_key=name, correlation_id=name))
-    path = f"/events?correlation_id={name}"
-    wait_until(lambda: site.admin.call("GET", path)["events"], "the relay", interval_seconds=1)
+    path = f"events?correlation_id={name}"
+    wait_until(lambda: site.admin.call_json("GET", path)["events"], "the relay", interval_seconds=1)
 
 
 def drop_connections(site: Installation, name: str) -> None:

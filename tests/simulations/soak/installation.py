@@ -14,28 +14,26 @@ from typing import Any
 
 import httpx2
 import trustme
+from werkzeug.test import TestResponse
 
-from restante.accounts.projects import create_project
-from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant
 from restante.callbacks.secrets import compute_challenge_response
-from restante.ids import Prefix, encode_id
 from restante.members.accounts import create_member
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
 from restante_agent import Client, Publication
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.system import SystemUnderTest, system
 from tests.restante.egress.servers import serving
 from tests.sdk.js.node_tests import environment
+from tests.support.factories import enroll_tenant
+from tests.support.http_client import bearer
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.npm import node
 from tests.support.serving import RESTANTE
 from tests.support.waiting import wait_until
+from tests.support.world import Caller
 
 RETENTION_SECONDS = 60
 RETENTION_DAYS = str(RETENTION_SECONDS / 86_400)
@@ -64,42 +62,34 @@ class Http:
         return response
 
 
-class Caller:
-    """An agent or a service."""
+class SoakCaller(Caller):
+    """A caller that renews its token, because a run outlasts it."""
 
-    def __init__(self, web: Http, client_id: str, secret: str) -> None:
-        self.web, self.id, self.secret = web, client_id, secret
-        self._token, self._renew_at = "", 0.0
-
-    def fetch_token(self) -> str:
-        form = {"grant_type": "client_credentials", "scope": "granted"}
-        response = self.web.send("POST", "/oauth/token", data=form, auth=(self.id, self.secret))
-        return str(response.json()["access_token"])
+    _renew_at = 0.0
 
     @property
     def headers(self) -> dict[str, str]:
         if time.monotonic() >= self._renew_at:
-            self._token, self._renew_at = self.fetch_token(), time.monotonic() + TOKEN_REUSE_SECONDS
-        return {"Authorization": f"Bearer {self._token}"}
+            self.token = self.signed_in("granted").token
+            self._renew_at = time.monotonic() + TOKEN_REUSE_SECONDS
+        return bearer(self.token)
 
-    def call(self, method: str, path: str, /, **body: Any) -> Any:
-        """Call an endpoint under /api/v1, and return its JSON."""
-        response = self.web.send(method, f"/api/v1{path}", json=body or None, headers=self.headers)
-        return response.json() if response.content else None
+    def call(self, method: str, path: str, **given: Any) -> TestResponse:
+        return super().call(method, path, headers=self.headers, **given)
 
-    def create_agent(self, name: str, **fields: Any) -> Caller:
+    def create_agent(self, name: str, **fields: Any) -> SoakCaller:
         grants = [f"agent:*:{action.value}" for action in ScopeAction]
-        created = self.call("POST", "/admin/agents", name=name, grants=grants, **fields)
-        return Caller(self.web, created["client_id"], created["client_secret"])
+        created = self.call_json("POST", "admin/agents", name=name, grants=grants, **fields)
+        return SoakCaller(self.client, created["client_id"], created["client_secret"])
 
-    def publish(self, to: str, kind: str = "echo", **fields: Any) -> str:
+    def publish_to(self, to: str, kind: str = "echo", **fields: Any) -> str:
         """Publish one event, and return its ID."""
-        body = {"recipients": [to], "project": "main", "type": kind, "payload": {}} | fields
-        return str(self.call("POST", "/events", **body)["events"][0]["event_id"])
+        fields.setdefault("payload", {})
+        return str(self.publish(recipients=[to], type=kind, **fields)[0]["event_id"])
 
     def wait_for(self, event_id: str, status: str = "completed") -> None:
         wait_until(
-            lambda: self.call("GET", f"/events/{event_id}?wait_seconds=30")["status"] == status,
+            lambda: self.call_json("GET", f"events/{event_id}?wait_seconds=30")["status"] == status,
             f"{event_id} to be {status}",
             timeout_seconds=RETENTION_SECONDS,
             interval_seconds=0.5,
@@ -151,8 +141,7 @@ class Installation:
     def __init__(self, stack: ExitStack, servers: SystemUnderTest, receiver: Receiver) -> None:
         self._stack, self.servers, self.receiver = stack, servers, receiver
         self.folder, self.url = servers.folder, servers.served.url
-        self.database = Database(make_engine(servers.url))
-        stack.callback(self.database.engine.dispose)
+        self.database = servers.served.database
         self.web = Http(self.url)
         stack.callback(self.web.client.close)
         self.outbox = self.folder / "outbox.db"
@@ -187,42 +176,42 @@ class Installation:
         tick = Publication(recipients=WORKERS, project="main", type="tick", payload={})
         self.schedule_id = self.sdk.schedules.create("tick", "* * * * *", tick).schedule_id
         source = {"name": "github", "project": "main", "scheme": "github", "secret": SECRET}
-        self.source = self.admin.call("POST", "/admin/sources", recipients=WORKERS, **source)
+        self.source = self.admin.call_json("POST", "admin/sources", recipients=WORKERS, **source)
         self._start_programs()
 
-    def create_tenant(self, name: str) -> tuple[bytes, Caller]:
+    def create_tenant(self, name: str) -> tuple[bytes, SoakCaller]:
         """Create a tenant with the project `main`. Return its ID and a service with all scopes."""
-        run, scopes = self.database.run, [scope.value for scope in TenantScope]
-        tenant = run(lambda s: create_tenant(s, name, require_signatures=False))
-        run(lambda s: create_project(s, tenant.id, "main"))
-        service = run(lambda s: create_service(s, tenant.id, name="admin", scopes=scopes))
-        service_id = encode_id(Prefix.SERVICE, service.id)
-        return tenant.id, Caller(self.web, service_id, str(service.client_secret))
+        tenant = enroll_tenant(self.database, "main", name=name)
+        admin = tenant.service(*(scope.value for scope in TenantScope))
+        client = self.servers.served.client
+        return tenant.id, SoakCaller(client, admin.public_id, admin.client_secret)
 
     def sign_in(self) -> Console:
         """Start a session. A new link replaces an unused one, so only one thread may call this."""
         secret = self.database.run(lambda s: create_link(s, self.member, LinkPurpose.SIGN_IN))
         return Console(self.url, f"/sign-in/{secret}")
 
-    def register_callback(self, agent: Caller, mode: str) -> str:
+    def register_callback(self, agent: SoakCaller, mode: str) -> str:
         """Register and approve a webhook, and return its ID."""
         url = f"https://{self.receiver.address}/{agent.id}"
-        created = agent.call("POST", "/agents/me/callbacks", url=url, secret=SECRET, mode=mode)
-        self.admin.call("POST", f"/admin/callbacks/{created['callback_id']}/approve", reason="ours")
+        created = agent.call_json("POST", "agents/me/callbacks", url=url, secret=SECRET, mode=mode)
+        self.admin.call_json(
+            "POST", f"admin/callbacks/{created['callback_id']}/approve", reason="ours"
+        )
         return str(created["callback_id"])
 
     def _configure(self) -> None:
-        call = self.admin.call
+        call = self.admin.call_json
         call(
             "PATCH",
-            "/admin/projects/main",
+            "admin/projects/main",
             keep_payload_seconds=RETENTION_SECONDS,
             backoff={"base_seconds": 1, "max_seconds": 1},
         )
-        call("PATCH", f"/admin/agents/{self.agents['people'].id}", answered_by=[EMAIL])
-        call("PATCH", f"/admin/agents/{self.agents['manual'].id}", max_claims_per_hour=100_000)
+        call("PATCH", f"admin/agents/{self.agents['people'].id}", answered_by=[EMAIL])
+        call("PATCH", f"admin/agents/{self.agents['manual'].id}", max_claims_per_hour=100_000)
         for name in WORKERS:
-            call("PATCH", f"/admin/agents/{self.agents[name].id}", a2a=True)
+            call("PATCH", f"admin/agents/{self.agents[name].id}", a2a=True)
         url = f"https://{self.receiver.address}/member"
         self.console.submit("/account/notifications", format="ntfy", url=url)
 
@@ -241,7 +230,7 @@ class Installation:
             "relay", self.admin, command, "outbox", "relay", "--retention-days", RETENTION_DAYS
         )
 
-    def _start(self, name: str, caller: Caller, *argv: str | Path) -> Process:
+    def _start(self, name: str, caller: SoakCaller, *argv: str | Path) -> Process:
         variables = {
             "RESTANTE_URL": self.url,
             "RESTANTE_CLIENT_ID": caller.id,

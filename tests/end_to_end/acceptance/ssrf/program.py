@@ -14,7 +14,7 @@ from typing import Any
 
 import trustme
 
-from tests.end_to_end.acceptance.ssrf.deployment import OUR_ADDRESS, OURS, Deployment
+from tests.end_to_end.acceptance.ssrf.callback_api import OUR_ADDRESS, OURS, CallbackDeployment
 from tests.end_to_end.acceptance.ssrf.dns_server import DnsServer
 from tests.end_to_end.acceptance.ssrf.listener import (
     CatchAllListener,
@@ -60,7 +60,7 @@ class Network:
 
     def __init__(self, folder: Path) -> None:
         authority = trustme.CA()
-        self.deployment = Deployment(
+        self.deployment = CallbackDeployment(
             folder, authority
         )  # first: no thread is there yet when it forks
         self.names = DnsServer(NAMESERVER, default=[PUBLIC])
@@ -85,7 +85,9 @@ class Network:
         rounds = len(answers) - 1 if case.get("op", "").endswith("deliver") else 0
         while status in (200, 201) and rounds:
             rounds -= 1
-            status, told = self.deployment.agent(f"/{made['callback_id']}/challenge", {})
+            status, told = self.deployment.call_callbacks(
+                "POST", f"/{made['callback_id']}/challenge", {}
+            )
         self._remove(made)
         return "allow" if status in (200, 201) else refusal(told)
 
@@ -97,7 +99,7 @@ class Network:
 
     def _remove(self, told: dict[str, Any]) -> None:
         if "callback_id" in told:
-            self.deployment.agent(f"/{told['callback_id']}", method="DELETE")
+            self.deployment.call_callbacks("DELETE", f"/{told['callback_id']}")
 
     def rebound(self) -> dict[str, Any]:
         """Approve callbacks with public addresses, then rebind them to internal ones."""
@@ -106,24 +108,18 @@ class Network:
             status, told = self.deployment.register(f"https://{kind}.example.net/hook")
             assert status == 201, told
             ids[kind] = told["callback_id"]
-            approved = self.deployment.admin(
+            approved = self.deployment.post_as_admin(
                 f"admin/callbacks/{ids[kind]}/approve", {"reason": "ours"}
             )
             assert approved[0] == 200, approved
         before = len(self.everywhere.dialled)
         for kind, answers in REBOUND.items():
             self.names.say(f"{kind}.example.net", [answers])
-        event = {
-            "recipients": [self.deployment.agent_id],
-            "project": "p",
-            "type": "t",
-            "payload": {},
-        }
-        status, told = self.deployment.admin("events", event)
+        status, told = self.deployment.post_as_admin("events", self.deployment.build_event())
         assert status == 201, told
 
         def tried(callback_id: str) -> bool:
-            one = self.deployment.agent(f"/{callback_id}")[1]
+            one = self.deployment.call_callbacks("GET", f"/{callback_id}")[1]
             return bool(one["failures"] or one["delivered_at"])
 
         wait_until(
@@ -170,7 +166,7 @@ def main(folder: Path) -> dict[str, Any]:
         rebound = network.rebound()
         return {**said, "once": once, "rebound": rebound, "dialled": network.everywhere.told()}
     finally:
-        network.deployment.close()
+        network.deployment.served.kill()
 
 
 if __name__ == "__main__":

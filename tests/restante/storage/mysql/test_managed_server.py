@@ -28,9 +28,9 @@ from restante_agent.outbox import database as outbox
 from restante_agent.outbox.database import DatabaseMisconfigured
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
 from tests.blueprints.support.a2a import answer
-from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.support.databases import servers
 from tests.support.databases.proxy import database_proxy
+from tests.support.deployment import Deployment
 from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.world import open_world, verbs
 
@@ -288,21 +288,14 @@ def test_server_fits_its_pools_into_the_connection_limit(
 ) -> None:
     served = serve(managed.url(managed.create_user("WITH MAX_USER_CONNECTIONS 5")), workers=2)
     with open_database(f"{managed.server.url}mail") as database:
-        deployment = Deployment(database, served)
-    agent, producer = deployment.token(deployment.agent), deployment.token(deployment.producer)
-    body = {
-        "recipients": [deployment.agent["agent_id"]],
-        "project": "p",
-        "type": "t",
-        "payload": {},
-    }
+        deployment = Deployment(served, database=database)
     requests = [
-        (f"{served.url}/api/v1/events", producer, body),
-        (deployment.address("inbox/claim"), agent, {}),
-        (deployment.address("inbox"), agent, None),
+        lambda: deployment.producer.post("events", deployment.build_event()),
+        lambda: deployment.agent.post("A/inbox/claim", {}),
+        lambda: deployment.agent.get("A/inbox"),
     ]
     with ThreadPoolExecutor(24) as clients:
-        statuses = Counter(clients.map(lambda request: call(*request)[0], requests * 24))
+        statuses = Counter(clients.map(lambda send: send().status_code, requests * 24))
     assert {200, 201} <= statuses.keys() <= {200, 201, 503}
     log = served.log.read_text()
     assert "RESTANTE_DATABASE_SLOTS=1 and RESTANTE_DATABASE_JOB_SLOTS=1" in log

@@ -13,8 +13,8 @@ from uuid import uuid4
 
 import pytest
 
-from tests.sdk.python.cli.test_login import Machine, Member
-from tests.sdk.python.real_server import COMMAND, Server
+from tests.sdk.python.cli.test_login import InvitedMember, Machine
+from tests.sdk.python.real_server import COMMAND, SdkServer
 from tests.support.processes import Process
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -84,7 +84,7 @@ def desktop(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> Desktop:
 
 
 @pytest.fixture
-def machine(real_server: Server, desktop: Desktop, tmp_path: Path) -> Machine:
+def machine(real_server: SdkServer, desktop: Desktop, tmp_path: Path) -> Machine:
     agent = {"RESTANTE_CLIENT_ID": real_server.agent().client_id}
     command = ("env", "-u", "PYTHON_KEYRING_BACKEND", *COMMAND)  # Detect it, as for a user.
     return Machine(real_server, tmp_path, desktop.variables | agent, command)
@@ -92,7 +92,7 @@ def machine(real_server: Server, desktop: Desktop, tmp_path: Path) -> Machine:
 
 def log_in(machine: Machine, *options: str) -> str:
     login = machine.start(*options)
-    member = Member(machine.server, machine.server.tenant, f"{uuid4()}@example.com")
+    member = InvitedMember(machine.server.served, machine.server.tenant, f"{uuid4()}@example.com")
     with closing(member.http):
         member.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0, login.tail()

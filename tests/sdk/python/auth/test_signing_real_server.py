@@ -14,19 +14,17 @@ from restante_agent import AsyncClient, Client, Publication
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
 from restante_agent.types import SigningKey
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
+from tests.support.serving import LiveServer
 from tests.support.signer import public_jwk
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    created = Server(tmp_path_factory.mktemp("strict"))
-    created.tenant = created.command.json("tenant", "create", "strict")["tenant_id"]
-    created.command.create_project(created.tenant, PROJECT)
-    yield created
-    created.served.stop()
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    with LiveServer.in_folder(tmp_path_factory.mktemp("strict")) as served:
+        yield SdkServer(served, require_signatures=True)
 
 
 def make_note(account: Account) -> Publication:
@@ -41,7 +39,7 @@ def list_key_ids(client: Client) -> list[str]:
     return [key["key_id"] for key in listed["keys"]]
 
 
-def test_client_signs_every_kind_of_request(server: Server, tmp_path: Path) -> None:
+def test_client_signs_every_kind_of_request(server: SdkServer, tmp_path: Path) -> None:
     agent = server.agent()
     with agent.client(state_dir=tmp_path) as client:
         published = client.publish(make_note(agent), idempotency_key="once")
@@ -57,7 +55,7 @@ def test_client_signs_every_kind_of_request(server: Server, tmp_path: Path) -> N
         assert len(list_key_ids(client)) == 1
 
 
-def test_async_and_sync_clients_share_a_key(server: Server, tmp_path: Path) -> None:
+def test_async_and_sync_clients_share_a_key(server: SdkServer, tmp_path: Path) -> None:
     agent = server.agent()
 
     async def calls() -> None:
@@ -75,7 +73,7 @@ def test_async_and_sync_clients_share_a_key(server: Server, tmp_path: Path) -> N
         assert len(list_key_ids(client)) == 1
 
 
-def test_commands_sign_and_share_a_key(server: Server, tmp_path: Path) -> None:
+def test_commands_sign_and_share_a_key(server: SdkServer, tmp_path: Path) -> None:
     agent = server.agent()
     for _ in range(2):
         sent = agent.run(
@@ -92,7 +90,7 @@ def test_commands_sign_and_share_a_key(server: Server, tmp_path: Path) -> None:
         assert len(list_key_ids(client)) == 1
 
 
-def test_client_signs_with_a_registered_key(server: Server, tmp_path: Path) -> None:
+def test_client_signs_with_a_registered_key(server: SdkServer, tmp_path: Path) -> None:
     agent = server.agent()
     private = ed25519.Ed25519PrivateKey.generate()
     path = f"/api/v1/agents/{agent.client_id}/signing-keys"

@@ -26,10 +26,11 @@ from restante_agent.listener.questions import ApprovalInbox
 from tests.blueprints.console.support.html import Element, parse
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.python.auth.fake_oauth_server import no_keychain
-from tests.sdk.python.real_server import COMMAND, PROJECT, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer, start_sdk_server
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -38,20 +39,28 @@ CODE = re.compile(r"enter the code +(\S+)")
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    created = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    created = start_sdk_server(tmp_path_factory.mktemp("served"))
     yield created
     created.served.stop()
 
 
-class Member:
+class InvitedMember:
     """A browser without JavaScript, signed in with an invitation link."""
 
-    def __init__(self, server: Server, tenant: str, email: str, **options: Any) -> None:
-        link = server.command.json(
-            "member", "invite", "--tenant", tenant, "--email", email, "--role", "tenant_admin"
+    def __init__(
+        self,
+        served: LiveServer,
+        tenant: str,
+        email: str,
+        *,
+        role: str = "tenant_admin",
+        **options: Any,
+    ) -> None:
+        link = served.command.json(
+            "member", "invite", "--tenant", tenant, "--email", email, "--role", role
         )["url"]
-        url = server.served.settings["RESTANTE_PUBLIC_URL"]
+        url = served.settings["RESTANTE_PUBLIC_URL"]
         self.http = httpx2.Client(base_url=url, follow_redirects=True, **options)
         self.page = parse(self.http.get(link).text)
         action = link.removeprefix(url)
@@ -78,7 +87,7 @@ class Member:
 class Machine:
     """A machine with a state directory and no client secret."""
 
-    server: Server
+    server: SdkServer
     folder: Path
     variables: dict[str, str] = field(default_factory=dict)
     command: tuple[str, ...] = tuple(COMMAND)
@@ -123,7 +132,7 @@ class Machine:
 
 
 @pytest.fixture
-def machine(server: Server, tmp_path: Path) -> Machine:
+def machine(server: SdkServer, tmp_path: Path) -> Machine:
     return Machine(server, tmp_path)
 
 
@@ -132,11 +141,11 @@ def scopes(*verbs: str) -> list[str]:
 
 
 def test_approved_login_works_for_all_commands_until_logout(
-    server: Server, machine: Machine
+    server: SdkServer, machine: Machine
 ) -> None:
     agent = server.agent().client_id
     login = machine.start("--agent", agent)
-    Member(server, server.tenant, "ops@example.com").decide(
+    InvitedMember(server.served, server.tenant, "ops@example.com").decide(
         "/device/approve", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 0
@@ -176,12 +185,10 @@ def test_approved_login_works_for_all_commands_until_logout(
 
 
 def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
-    server: Server, machine: Machine
+    server: SdkServer, machine: Machine
 ) -> None:
-    strict = server.command.json("tenant", "create", "strict")["tenant_id"]
-    server.command.create_project(strict, PROJECT)
-    grants = tuple(f"agent:{PROJECT}:{verb}" for verb in ("read", "claim", "publish"))
-    agent = server.command.create_agent(strict, "picked", grants=grants)["client_id"]
+    strict = SdkServer(server.served, require_signatures=True)
+    agent = strict.agent(name="picked").client_id
     other = SavedLogin(
         "https://other.example",
         "agt_1",
@@ -191,7 +198,9 @@ def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
     )
     other.begin(StoredTokens("rstr_1", "agt_1"))
     login = machine.start("--json", "--agent", "picked")
-    Member(server, strict, "strict@example.com").decide("/device/approve", machine.read_code(login))
+    InvitedMember(server.served, strict.tenant, "strict@example.com").decide(
+        "/device/approve", machine.read_code(login)
+    )
     assert machine.wait_for_exit(login) == 0
     output = json.loads(login.log.read_text().splitlines()[-1])
     assert (output["agent_id"], output["url"]) == (agent, server.served.url)
@@ -210,7 +219,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
     authority, port = trustme.CA(), free_port()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     with ExitStack() as stack:
-        server = Server(tmp_path, RESTANTE_PUBLIC_URL=f"https://localhost:{port}")
+        server = start_sdk_server(tmp_path, RESTANTE_PUBLIC_URL=f"https://localhost:{port}")
         stack.callback(server.served.stop)
         upstream = server.served.url.removeprefix("http://")
         nginx = Nginx(tmp_path / "nginx", authority.issue_cert("localhost"), upstream, port)
@@ -220,7 +229,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
             patch.chdir(tmp_path)
             login = machine.start("--url", nginx.url, "--agent", agent, "--ca-file", "ca.pem")
         tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
-        member = Member(server, server.tenant, "ops@example.com", verify=tls)
+        member = InvitedMember(server.served, server.tenant, "ops@example.com", verify=tls)
         stack.callback(member.http.close)
         member.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0
@@ -232,9 +241,9 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
         assert machine.json("logout")["revoked"]
 
 
-def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> None:
+def test_approval_creates_the_named_agent(server: SdkServer, machine: Machine) -> None:
     login = machine.start("--agent", "wanted")
-    Member(server, server.tenant, "third@example.com").decide(
+    InvitedMember(server.served, server.tenant, "third@example.com").decide(
         "/device/approve", machine.read_code(login), project=PROJECT
     )
     assert machine.wait_for_exit(login) == 0
@@ -244,14 +253,14 @@ def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> N
         assert ApprovalInbox(client, inbox.agent_id, 60).find().projects == inbox.projects
 
 
-def test_default_question_inbox_needs_a_login(server: Server) -> None:
+def test_default_question_inbox_needs_a_login(server: SdkServer) -> None:
     with server.agent().client() as client, pytest.raises(ConfigurationError, match="agent login"):
         ApprovalInbox(client, None, 60).find()
 
 
-def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machine) -> None:
+def test_denied_login_exits_5_and_stores_nothing(server: SdkServer, machine: Machine) -> None:
     login = machine.start("--agent", server.agent().client_id, "--json")
-    Member(server, server.tenant, "second@example.com").decide(
+    InvitedMember(server.served, server.tenant, "second@example.com").decide(
         "/device/refuse", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 5
@@ -259,7 +268,7 @@ def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machin
     assert not list((machine.folder / "state").glob("*/login.json"))
 
 
-def test_sigint_exits_130_without_a_traceback(server: Server, machine: Machine) -> None:
+def test_sigint_exits_130_without_a_traceback(server: SdkServer, machine: Machine) -> None:
     login = machine.start("--agent", server.agent().client_id)
     machine.read_code(login)
     login.signal(signal.SIGINT)
@@ -289,12 +298,12 @@ def test_invalid_request_fails_before_a_code_is_shown(
 
 
 def test_running_listener_gets_events_of_a_newly_granted_project(
-    server: Server, machine: Machine
+    server: SdkServer, machine: Machine
 ) -> None:
     with ExitStack() as stack:
         agent = server.agent().client_id
         login = machine.start("--agent", agent)
-        admin = Member(server, server.tenant, "grants@example.com")
+        admin = InvitedMember(server.served, server.tenant, "grants@example.com")
         admin.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0
         log = machine.folder / "listen.log"

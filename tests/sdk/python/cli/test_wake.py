@@ -18,7 +18,7 @@ from restante_agent.interactive.sessions import find_codex_thread
 from restante_agent.interactive.wake import describe_events
 from tests.sdk.python.fake_responses import AGENT, SECRET, problem
 from tests.sdk.python.fake_server import FakeServer
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.processes import Process
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
@@ -55,7 +55,7 @@ def wait_for_stream(agent: Account) -> None:
 def test_newest_wake_survives_a_restart_and_prints_one_sentence(
     start: Start, tmp_path: Path
 ) -> None:
-    server = Server(tmp_path)
+    server = start_sdk_server(tmp_path)
     try:
         agent = server.agent()
         first = start(agent, "--exit-code", "2")
@@ -69,7 +69,7 @@ def test_newest_wake_survives_a_restart_and_prints_one_sentence(
         server.served.stop()
 
 
-def test_exec_runs_for_each_wake_without_the_secret(real_server: Server, start: Start) -> None:
+def test_exec_runs_for_each_wake_without_the_secret(real_server: SdkServer, start: Start) -> None:
     agent = real_server.agent()
     wake = start(agent, "--exec", 'echo "$RESTANTE_WAKE_MESSAGE$RESTANTE_CLIENT_SECRET"')
     for count in (1, 2):
@@ -81,7 +81,7 @@ def test_exec_runs_for_each_wake_without_the_secret(real_server: Server, start: 
     assert wake.stop() == 1
 
 
-def test_hanging_command_is_ended(real_server: Server, start: Start) -> None:
+def test_hanging_command_is_ended(real_server: SdkServer, start: Start) -> None:
     agent = real_server.agent()
     wake = start(agent, "--exec=sleep 100000", "--timeout=0.1")
     publish(agent)
@@ -90,7 +90,7 @@ def test_hanging_command_is_ended(real_server: Server, start: Start) -> None:
     assert wake.is_running()
 
 
-def test_wake_exits_when_nothing_reads_its_output(real_server: Server, tmp_path: Path) -> None:
+def test_wake_exits_when_nothing_reads_its_output(real_server: SdkServer, tmp_path: Path) -> None:
     agent = real_server.agent()
     shell = f"{shlex.join([*COMMAND, 'wake'])}; exit $?"
     with subprocess.Popen(
@@ -102,7 +102,9 @@ def test_wake_exits_when_nothing_reads_its_output(real_server: Server, tmp_path:
         assert hook.wait(PATIENCE_SECONDS) == 1
 
 
-def test_unknown_project_is_named_as_a_possible_cause(real_server: Server, tmp_path: Path) -> None:
+def test_unknown_project_is_named_as_a_possible_cause(
+    real_server: SdkServer, tmp_path: Path
+) -> None:
     done = real_server.agent().run("wake", "--project", "nope", state=tmp_path)
     assert done.returncode == 3
     assert "Check the project name in --project" in done.stderr

@@ -25,7 +25,7 @@ from restante_server.cli.proxy_check import check_proxy
 from restante_server.config import check_origin
 from tests.docs.test_deploy import find_blocks
 from tests.sdk.js.node_tests import PACKAGE
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian
@@ -59,7 +59,7 @@ for (const variables of JSON.parse(process.argv[1])) {
 
 
 @pytest.fixture
-def account(real_server: Server, tmp_path: Path) -> Iterator[Account]:
+def account(real_server: SdkServer, tmp_path: Path) -> Iterator[Account]:
     """Start the gate, and return an agent that connects through it."""
     port, kinds = free_port(), ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     (tmp_path / "nginx.conf").write_text(f"""
@@ -157,7 +157,7 @@ def test_command_inherits_headers_unless_its_credentials_are_withheld() -> None:
 
 
 def test_hook_and_handler_pass_the_gate(
-    real_server: Server, account: Account, tmp_path: Path
+    real_server: SdkServer, account: Account, tmp_path: Path
 ) -> None:
     with real_server.agent().client(state_dir=tmp_path) as sender:
         sender.publish(Publication(recipients=[account.client_id], payload={"type": "n"}))

@@ -11,7 +11,7 @@ import pytest
 from restante_agent import Agent, Delivery, NotFound, Turn
 from restante_agent.errors import InsufficientScope, InvalidScope, RecipientRefused
 from restante_agent.types import MemoryWrite
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.sdk.python.worker.test_results import run_node
 
 pytestmark = pytest.mark.slow
@@ -20,8 +20,8 @@ ACTIONS = ("read", "claim", "publish", "memory")
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("served"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    started = start_sdk_server(tmp_path_factory.mktemp("served"))
     started.administer("POST", "projects", slug="another")
     yield started
     started.served.stop()
@@ -58,7 +58,7 @@ def count_in_node(account: Account, folder: Path) -> None:
 
 @pytest.mark.parametrize("language", ["python", "node"])
 def test_calls_use_the_default_project_and_a_turn_uses_its_events(
-    server: Server, tmp_path: Path, language: str
+    server: SdkServer, tmp_path: Path, language: str
 ) -> None:
     account = server.named_agent(language, *ACTIONS, project="*")
     (count_in_python if language == "python" else count_in_node)(account, tmp_path)
@@ -68,7 +68,7 @@ def test_calls_use_the_default_project_and_a_turn_uses_its_events(
         assert [(s.project, s.paused) for s in client.schedules.list()] == [(PROJECT, True)]
 
 
-def test_default_value_hides_only_a_missing_key(server: Server) -> None:
+def test_default_value_hides_only_a_missing_key(server: SdkServer) -> None:
     account = server.agent(*ACTIONS)
     with account.client() as client:
         client.memory.put("null", None)
@@ -79,14 +79,14 @@ def test_default_value_hides_only_a_missing_key(server: Server) -> None:
         client.memory.get("key", default=1)
 
 
-def test_agent_that_may_only_publish_needs_no_project(server: Server) -> None:
+def test_agent_that_may_only_publish_needs_no_project(server: SdkServer) -> None:
     to = server.agent().client_id
     with server.agent("publish").client() as client:
         client.events.cancel(client.publish(to, {}).event_id, reason="A test")
         client.schedules.put("daily", "0 9 29 2 *", {"to": to, "payload": {}})
 
 
-def test_granting_the_scope_that_an_error_names_fixes_a_running_client(server: Server) -> None:
+def test_granting_the_scope_that_an_error_names_fixes_a_running_client(server: SdkServer) -> None:
     account = server.agent("read")
     with account.client() as client:
         with pytest.raises(InvalidScope) as caught:
@@ -96,7 +96,7 @@ def test_granting_the_scope_that_an_error_names_fixes_a_running_client(server: S
         assert client.memory.put("key", 1).version == 1
 
 
-def test_moved_agent_works_after_its_default_is_changed(server: Server) -> None:
+def test_moved_agent_works_after_its_default_is_changed(server: SdkServer) -> None:
     account = server.agent("memory")
     update = ("agent", "update", account.client_id, "--default-project", "another")
     assert "has no scope" in server.command.run(*update).stderr
@@ -108,6 +108,6 @@ def test_moved_agent_works_after_its_default_is_changed(server: Server) -> None:
         assert client.memory.put("key", 1).project == "another"
 
 
-def test_error_for_a_members_address_names_question_inboxes(server: Server) -> None:
+def test_error_for_a_members_address_names_question_inboxes(server: SdkServer) -> None:
     with server.agent().client() as client, pytest.raises(RecipientRefused, match="question inbox"):
         client.ask("admin@example.com", {"text": "Deploy?"})

@@ -14,7 +14,7 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.resources.base import Call
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_message_adds_only_causes_that_the_detail_lacks(
 @pytest.mark.slow
 @pytest.mark.parametrize(("query", "body"), [("", {"later": 1}), ("?later=1", {})])
 def test_unknown_field_names_the_order_of_upgrades(
-    real_server: Server, query: str, body: dict[str, int]
+    real_server: SdkServer, query: str, body: dict[str, int]
 ) -> None:
     request = Request(method="POST", path=f"/api/v1/agents/me/inbox/claim{query}", body=body)
     with real_server.agent().client() as client, pytest.raises(ValidationFailed) as caught:

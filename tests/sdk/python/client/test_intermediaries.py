@@ -28,7 +28,7 @@ from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply
 from tests.sdk.python.fake_server import encoded
-from tests.sdk.python.real_server import COMMAND, PROJECT, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer
 from tests.sdk.python.worker.test_results import TOO_LARGE, outcome, publish
 from tests.support.clock import FakeClock
 from tests.support.ports import free_port
@@ -156,7 +156,7 @@ class RefusingNginx(Nginx):
 
 
 @pytest.fixture
-def nginx(real_server: Server, tmp_path: Path) -> Iterator[RefusingNginx]:
+def nginx(real_server: SdkServer, tmp_path: Path) -> Iterator[RefusingNginx]:
     skip_if_unavailable(Nginx.program)
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
@@ -170,7 +170,7 @@ def nginx(real_server: Server, tmp_path: Path) -> Iterator[RefusingNginx]:
 
 @pytest.mark.parametrize("language", ["python", "javascript"])
 def test_worker_outlasts_refusals_by_nginx(
-    real_server: Server, nginx: RefusingNginx, tmp_path: Path, language: str
+    real_server: SdkServer, nginx: RefusingNginx, tmp_path: Path, language: str
 ) -> None:
     account, authority = real_server.agent(), str(tmp_path / "ca.pem")
     env = account.environment(tmp_path) | {"RESTANTE_URL": nginx.url}
@@ -245,7 +245,7 @@ await new Agent(client, handle, { consumer: "crashed" }).run({ untilEmpty: true 
 
 @pytest.mark.parametrize("worker", OVERSIZED_WORKERS)
 def test_result_above_the_limit_of_nginx_rejects_the_event(
-    real_server: Server, nginx: RefusingNginx, tmp_path: Path, worker: str
+    real_server: SdkServer, nginx: RefusingNginx, tmp_path: Path, worker: str
 ) -> None:
     account = real_server.agent("read", "claim", "publish", "memory")
     authority = str(tmp_path / "ca.pem")

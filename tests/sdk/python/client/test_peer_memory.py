@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from restante_agent import MemoryView
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 from tests.sdk.python.worker.test_results import run_node
 
 pytestmark = pytest.mark.slow
 
 
 def test_peer_write_asks_for_peer_memory_and_gets_no_value(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
     owner, peer = real_server.agent("read", "memory"), real_server.agent("peer_memory")
     view = MemoryView()
@@ -34,7 +34,7 @@ def test_peer_write_asks_for_peer_memory_and_gets_no_value(
 
 @pytest.mark.parametrize(("verbs", "value"), [(("memory", "read"), 1), (("memory",), None)])
 def test_own_write_returns_the_value_if_the_agent_may_read(
-    real_server: Server, tmp_path: Path, verbs: tuple[str, ...], value: int | None
+    real_server: SdkServer, tmp_path: Path, verbs: tuple[str, ...], value: int | None
 ) -> None:
     account = real_server.agent(*verbs)
     with account.client() as client:

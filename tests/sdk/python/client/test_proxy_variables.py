@@ -19,7 +19,7 @@ from restante_agent import Client, ConfigurationError
 from restante_agent._internal.urls import is_loopback
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.js.node_tests import with_package
-from tests.sdk.python.real_server import COMMAND, Server
+from tests.sdk.python.real_server import COMMAND, SdkServer
 from tests.support.ports import free_port
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -94,7 +94,7 @@ def proxy() -> Iterator[ConnectProxy]:
 
 
 @pytest.fixture
-def env(real_server: Server, proxy: ConnectProxy, tmp_path: Path) -> dict[str, str]:
+def env(real_server: SdkServer, proxy: ConnectProxy, tmp_path: Path) -> dict[str, str]:
     """An agent's environment with every proxy variable set, and without NO_PROXY."""
     inherited = real_server.agent().environment(with_package(tmp_path))
     kept = {name: value for name, value in inherited.items() if not name.lower().endswith("_proxy")}
@@ -133,7 +133,7 @@ def test_login_uses_the_proxy_for_a_remote_server_only(
 
 
 def test_remote_server_is_reached_through_a_tunnel(
-    real_server: Server,
+    real_server: SdkServer,
     proxy: ConnectProxy,
     env: dict[str, str],
     program: list[str],

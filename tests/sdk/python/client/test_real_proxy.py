@@ -23,7 +23,7 @@ from restante_agent.protocol import transport
 from restante_agent.protocol.network import CA_VARIABLES, is_exempt
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.js.node_tests import PACKAGE
-from tests.sdk.python.real_server import Account, Server
+from tests.sdk.python.real_server import Account, SdkServer
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian
@@ -136,7 +136,7 @@ class Network:
 
 
 @pytest.fixture(scope="module")
-def network(real_server: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
+def network(real_server: SdkServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
     skip_if_unavailable(Nginx.program)
     program, folder = skip_if_unavailable(debian.tinyproxy), tmp_path_factory.mktemp("network")
     authority, port, log = trustme.CA(), free_port(), folder / "tinyproxy.log"

@@ -31,15 +31,15 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.types import Claim, FailureOutcome, InboxUpdated, Ready, Renew, Settlement
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    made = Server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="5")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    made = start_sdk_server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="5")
     yield made
     made.served.stop()
 
@@ -53,7 +53,7 @@ def to(account: Account, payload: Any = None, **members: Any) -> Publication:
     )
 
 
-def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
+def test_publish_read_claim_settle_and_receipts(server: SdkServer) -> None:
     agent = server.agent()
     with agent.client() as client:
         assert client.inbox.stats().head == 0
@@ -112,7 +112,7 @@ def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
         assert (stats.head, stats.quarantined, stats.pending) == (6, 1, 2)
 
 
-def test_errors_are_typed(server: Server) -> None:
+def test_errors_are_typed(server: SdkServer) -> None:
     agent = server.agent()
     with agent.client() as client:
         made = client.publish(to(agent), idempotency_key="once")
@@ -142,7 +142,7 @@ def test_errors_are_typed(server: Server) -> None:
             client.events.cancel(made.events[0].event_id, reason="again", project=PROJECT)
 
 
-def test_scopes_and_secrets_are_enforced(server: Server) -> None:
+def test_scopes_and_secrets_are_enforced(server: SdkServer) -> None:
     reader, agent = server.agent("read"), server.agent()
     with reader.client() as client:
         client.inbox.stats()
@@ -161,7 +161,7 @@ def test_scopes_and_secrets_are_enforced(server: Server) -> None:
         assert made.events[0].recipient_id == agent.client_id
 
 
-def test_expired_lease_cannot_be_settled(server: Server) -> None:
+def test_expired_lease_cannot_be_settled(server: SdkServer) -> None:
     agent = server.agent()
     with agent.client() as client:
         event_id = (
@@ -178,7 +178,9 @@ def test_expired_lease_cannot_be_settled(server: Server) -> None:
         assert client.ack(event_id, 2).status == "completed"
 
 
-def test_long_polls_of_disconnected_clients_leave_the_event_to_a_live_one(server: Server) -> None:
+def test_long_polls_of_disconnected_clients_leave_the_event_to_a_live_one(
+    server: SdkServer,
+) -> None:
     account = server.agent()
     headers = {
         "Authorization": f"Bearer {account.fetch_token()}",
@@ -204,7 +206,7 @@ def test_long_polls_of_disconnected_clients_leave_the_event_to_a_live_one(server
             assert [event["attempts"] for event in json.load(live.getresponse())["events"]] == [1]
 
 
-def test_long_poll_claim_waits_for_an_event(server: Server) -> None:
+def test_long_poll_claim_waits_for_an_event(server: SdkServer) -> None:
     agent = server.agent()
 
     taken: list[Claim] = []

@@ -19,10 +19,10 @@ from restante_agent.listener.record_store import RecordStore
 from restante_agent.types import ClaimedEvent, EventDetail
 from restante_agent.worker.delivery import WorkerDelivery
 from tests.blueprints.console.support.html import parse
-from tests.sdk.python.cli.test_login import Machine, Member
+from tests.sdk.python.cli.test_login import InvitedMember, Machine
 from tests.sdk.python.harness.test_own_tools import LOCAL, write_servers
 from tests.sdk.python.harness.workstation import Workstation, list_descendants, open_workstation
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer, start_sdk_server
 from tests.support.processes import Process, is_running
 from tests.support.scripted_model import ToolCall
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
@@ -57,7 +57,7 @@ class DeliveryWithoutWorker(WorkerDelivery):
 class Questions:
     """A question inbox, with the person who answers it and the workstation that asks."""
 
-    def __init__(self, server: Server, station: Workstation, person: Member) -> None:
+    def __init__(self, server: SdkServer, station: Workstation, person: InvitedMember) -> None:
         self.server, self.station, self.person = server, station, person
         self.name = f"approvals-{uuid4().hex}"
         self.inbox = station.stack.enter_context(server.named_agent(self.name).client())
@@ -161,7 +161,7 @@ def test_accepted_call_changes_only_what_its_question_named(
     [("claude", "Write", "--allowedTools=Write"), ("codex", "shell", ":workspace_roots=write")],
 )
 def test_denied_call_is_in_the_log_and_on_the_events_page(
-    station: Workstation, person: Member, harness: str, tool: str, remedy: str
+    station: Workstation, person: InvitedMember, harness: str, tool: str, remedy: str
 ) -> None:
     write = ("Write", {"file_path": str(station.folder / "new"), "content": "x"})
     station.call_tools(write if harness == "claude" else ("exec_command", {"cmd": "touch new"}))
@@ -350,7 +350,7 @@ def test_edit_reads_as_a_sentence_with_a_diff(station: Workstation, questions: Q
 
 
 def test_unusable_inbox_is_an_error_before_any_claim(
-    station: Workstation, questions: Questions, real_server: Server
+    station: Workstation, questions: Questions, real_server: SdkServer
 ) -> None:
     def read_error(*options: str) -> str:
         listener = questions.listen(*options)
@@ -368,10 +368,10 @@ def test_unusable_inbox_is_an_error_before_any_claim(
 
 
 def test_wait_outlasts_the_timeout_and_a_server_restart(tmp_path: Path) -> None:
-    server = Server(tmp_path)
+    server = start_sdk_server(tmp_path)
     with open_workstation(server, tmp_path / "home") as station:
         station.stack.callback(server.served.stop)
-        questions = Questions(server, station, Member(server, server.tenant, EMAIL))
+        questions = Questions(server, station, InvitedMember(server.served, server.tenant, EMAIL))
         station.stack.callback(questions.person.http.close)
         station.call_tools(append("one"))
         questions.listen("--timeout=20")

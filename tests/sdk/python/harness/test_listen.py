@@ -9,7 +9,7 @@ from threading import Event
 import pytest
 
 from tests.sdk.python.harness.workstation import PROMPT, PROVIDER_KEY, Workstation, list_descendants
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 from tests.support.processes import is_running
 from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
 from tests.support.scripted_model import TOO_LONG
@@ -123,7 +123,7 @@ def test_codex_cannot_write_or_leave_the_folder_even_when_resumed(station: Works
 @pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @both_harnesses
 def test_conversation_belongs_to_one_sender_and_key(
-    station: Workstation, real_server: Server, harness: str
+    station: Workstation, real_server: SdkServer, harness: str
 ) -> None:
     station.listen(harness)
     station.ask("FIRST", ordering_key="a")

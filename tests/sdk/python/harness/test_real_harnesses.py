@@ -14,7 +14,7 @@ from restante_agent import Publication
 from restante_agent.interactive.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
 from restante_agent.interactive.wake import RENEWAL_MESSAGE
 from tests.sdk.python.logins import get_state_dir, log_in_home
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.programs.mcp_clients import interactive, launch
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import END_TURN, Script, scripted_model
@@ -66,7 +66,7 @@ class Laptop:
 
 
 @pytest.fixture
-def laptop(real_server: Server, tmp_path: Path) -> Laptop:
+def laptop(real_server: SdkServer, tmp_path: Path) -> Laptop:
     skip_if_unavailable(launch.install_coding_agents)
     agent = real_server.agent()
     interactive.prepare_home(tmp_path, tmp_path)

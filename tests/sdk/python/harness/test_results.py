@@ -37,7 +37,7 @@ from tests.docs.pages import blocks
 from tests.sdk.python.cli.test_login import Machine
 from tests.sdk.python.harness.test_approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
-from tests.sdk.python.real_server import COMMAND, PROJECT, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, start_sdk_server
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.ntfy import run_ntfy
@@ -134,7 +134,7 @@ def test_retry_repeats_only_the_command(station: Workstation, questions: Questio
 
 
 def test_lost_ack_does_not_repeat_the_command(tmp_path: Path) -> None:
-    server = Server(tmp_path)
+    server = start_sdk_server(tmp_path)
     with open_workstation(server, tmp_path / "home") as station:
         station.stack.callback(server.served.stop)
         listener = listen(station, f"--on-result={POST}; until [ -e go ]; do sleep 0.1; done")

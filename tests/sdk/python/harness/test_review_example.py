@@ -21,7 +21,7 @@ from restante_agent.interactive.wake import describe_events
 from tests.docs.pages import blocks
 from tests.sdk.python.logins import get_state_dir, log_in_home
 from tests.sdk.python.mcp.test_clients import field, read_content
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import interactive, launch
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -50,7 +50,7 @@ def tell(step: str) -> None:
     print(step, flush=True)  # noqa: T201 - the README runs this test as a demonstration
 
 
-def create_agent(server: Server, home: Path, name: str, *options: str) -> Account:
+def create_agent(server: SdkServer, home: Path, name: str, *options: str) -> Account:
     grants = [f"--grant=agent:{PROJECT}:{action}" for action in ("read", "claim", "publish")]
     created = server.command.json(
         "agent", "create", "--tenant", server.tenant, "--name", name, *grants, *options
@@ -107,7 +107,7 @@ def wait_for_turns(model: ScriptedModel, count: int) -> None:
 
 
 def test_review_reaches_claude_code_once_although_codex_is_killed(
-    real_server: Server, home: Path
+    real_server: SdkServer, home: Path
 ) -> None:
     author = create_agent(real_server, home, "claude-author")
     reviewer = create_agent(real_server, home, "codex-reviewer", "--capability=review")

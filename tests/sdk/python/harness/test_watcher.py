@@ -18,7 +18,7 @@ from restante_agent.errors import IntermediaryError
 from restante_agent.interactive import watcher as watcher_module
 from restante_agent.interactive.watcher import WakePauses, WakeWatcher
 from restante_agent.resources.base import Call
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer
 from tests.support.clock import FakeClock
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
@@ -53,7 +53,7 @@ class Inbox:
 
 
 @pytest.fixture
-async def inbox(real_server: Server, tmp_path: Path, clock: FakeClock) -> AsyncIterator[Inbox]:
+async def inbox(real_server: SdkServer, tmp_path: Path, clock: FakeClock) -> AsyncIterator[Inbox]:
     account = real_server.agent()
     with account.client() as client:
         async with account.async_client() as async_client:
@@ -61,7 +61,7 @@ async def inbox(real_server: Server, tmp_path: Path, clock: FakeClock) -> AsyncI
 
 
 @pytest.fixture
-def admin(real_server: Server) -> Iterator[Client]:
+def admin(real_server: SdkServer) -> Iterator[Client]:
     with real_server.service("tenant:agents:write").client() as client:
         yield client
 

@@ -15,7 +15,7 @@ import psutil
 
 from restante_agent import Client, Publication
 from restante_agent.types import Receipt
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -118,7 +118,7 @@ def list_descendants(process: Process) -> dict[int, str]:
 
 
 @contextmanager
-def open_workstation(server: Server, home: Path) -> Iterator[Workstation]:
+def open_workstation(server: SdkServer, home: Path) -> Iterator[Workstation]:
     agent = server.named_agent(f"laptop-{uuid4().hex}")
     with serve_model(Model()) as model, agent.client() as client, ExitStack() as stack:
         station = Workstation(home, agent, client, model, stack)

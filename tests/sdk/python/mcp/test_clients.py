@@ -12,7 +12,7 @@ import pytest
 
 from tests.sdk.python.logins import log_in_home
 from tests.sdk.python.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -36,7 +36,7 @@ def start(request: pytest.FixtureRequest) -> Start:
     return skip_if_unavailable(request.param)
 
 
-def converse(start: Start, server: Server, agent: Account, home: Path, script: Script) -> None:
+def converse(start: Start, server: SdkServer, agent: Account, home: Path, script: Script) -> None:
     """Run the client until the script has ended and the client has exited."""
     log_in_home(server, home, agent.client_id, *ALL_GRANTS)
     settings = {
@@ -78,7 +78,7 @@ def read_content(output: str) -> Generator[ToolCall, str, Any]:
 
 @pytest.mark.parametrize("start", CLIENTS, indirect=True)
 def test_model_reads_payload_and_memory_and_acks(
-    real_server: Server, start: Start, tmp_path: Path
+    real_server: SdkServer, start: Start, tmp_path: Path
 ) -> None:
     agent = real_server.agent(*ALL_GRANTS)
     # More than any of the clients passes on in one result.
@@ -115,7 +115,7 @@ def test_model_reads_payload_and_memory_and_acks(
 
 @pytest.mark.parametrize("start", CODING_AGENTS, indirect=True)
 def test_event_is_claimable_after_the_client_exits_with_its_lease(
-    real_server: Server, start: Start, tmp_path: Path
+    real_server: SdkServer, start: Start, tmp_path: Path
 ) -> None:
     agent = real_server.agent(*ALL_GRANTS)
     event_id = publish_note(agent)

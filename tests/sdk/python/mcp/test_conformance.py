@@ -12,7 +12,7 @@ from threading import Thread
 
 import pytest
 
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 from tests.support.programs.mcp_conformance.install import install_conformance_suite
 from tests.support.programs.unavailable import skip_if_unavailable
 
@@ -54,7 +54,7 @@ def suite() -> list[Path]:
 
 
 @pytest.fixture(scope="module")
-def url(real_server: Server) -> Iterator[str]:
+def url(real_server: SdkServer) -> Iterator[str]:
     """The URL of a proxy that only adds a bearer token, for which the suite has no option."""
     token = real_server.agent().fetch_token()
 

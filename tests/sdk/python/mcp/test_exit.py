@@ -14,9 +14,9 @@ from typing import Any
 import psutil
 import pytest
 
-from tests.sdk.python.cli.test_login import Machine, Member, scopes
+from tests.sdk.python.cli.test_login import InvitedMember, Machine, scopes
 from tests.sdk.python.mcp.mcp_client import publish_note
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -71,7 +71,7 @@ Start = Callable[..., StdioServer]
 
 
 @pytest.fixture(scope="module")
-def account(real_server: Server) -> Account:
+def account(real_server: SdkServer) -> Account:
     return real_server.agent()
 
 
@@ -150,16 +150,12 @@ def test_killing_a_process_group_releases_only_that_servers_leases(
 
 
 def test_watchdog_works_with_a_device_login_and_signed_requests(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
-    command, machine = real_server.command, Machine(real_server, tmp_path)
-    tenant = command.json("tenant", "create", "mcp-signed")["tenant_id"]
-    command.create_project(tenant, PROJECT)
-    verbs = ("read", "claim", "publish")
-    grants = tuple(f"agent:{PROJECT}:{verb}" for verb in verbs)
-    agent_id = command.create_agent(tenant, "signing", grants=grants)["client_id"]
-    login = machine.start("--agent", agent_id, *scopes(*verbs))
-    member = Member(real_server, tenant, "mcp@example.com")
+    strict = SdkServer(real_server.served, require_signatures=True)
+    machine, agent_id = Machine(strict, tmp_path), strict.agent().client_id
+    login = machine.start("--agent", agent_id, *scopes("read", "claim", "publish"))
+    member = InvitedMember(strict.served, strict.tenant, "mcp@example.com")
     member.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0
     server = StdioServer(machine.environment, "--project", PROJECT)
@@ -171,7 +167,7 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
 
 
 def test_proxy_outlives_its_server(tmp_path: Path) -> None:
-    restante = Server(tmp_path)
+    restante = start_sdk_server(tmp_path)
     try:
         agent = restante.agent()
         publish_note(agent)

@@ -17,7 +17,7 @@ from mcp.client.streamable_http import streamable_http_client
 from blueprints.mcp.tools import TOOLS
 from tests.docs.pages import blocks
 from tests.sdk.python.mcp.mcp_client import publish_note
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_conformance.install import HERE, install_conformance_suite
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -29,7 +29,7 @@ Seen = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
-def agent(real_server: Server) -> Account:
+def agent(real_server: SdkServer) -> Account:
     return real_server.agent()
 
 

@@ -19,7 +19,7 @@ from restante_agent.outbox.database import Database
 from restante_agent.outbox.poison import list_poison
 from restante_agent.outbox.queues import Queues, Status
 from restante_agent.outbox.relay import Relay
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 
 Hook = Callable[[httpx2.Request], httpx2.Response | None]
 
@@ -96,7 +96,7 @@ class Network(httpx2.BaseTransport):
 class Inbox:
     """A new agent on the real server."""
 
-    def __init__(self, server: Server, *, max_pending: int | None = None) -> None:
+    def __init__(self, server: SdkServer, *, max_pending: int | None = None) -> None:
         self.name = f"outbox-{uuid.uuid4().hex}"
         self.account = server.named_agent(self.name)
         if max_pending is not None:
@@ -157,12 +157,12 @@ def sqlite_outbox(tmp_path: Path, stack: ExitStack) -> Outbox:
 
 
 @pytest.fixture(scope="session")
-def publisher(real_server: Server) -> Account:
+def publisher(real_server: SdkServer) -> Account:
     return real_server.service("tenant:events:publish")
 
 
 @pytest.fixture
-def recipient(real_server: Server) -> Inbox:
+def recipient(real_server: SdkServer) -> Inbox:
     return Inbox(real_server)
 
 

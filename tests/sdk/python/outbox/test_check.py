@@ -20,7 +20,7 @@ from restante_agent.outbox.schema import build_ddl
 from restante_agent.outbox.sender import Row, parse_row
 from tests.sdk.python.outbox.conftest import Inbox, Outbox, RelayFactory
 from tests.sdk.python.outbox.test_commands import run
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.waiting import wait_until
 
 NO_UNIQUE = r"CONSTRAINT \w+ UNIQUE \(idempotency_key\),"
@@ -116,7 +116,7 @@ def test_init_upgrades_a_table_without_attempts(
 
 @pytest.mark.slow
 def test_leak_test_passes_and_leaves_nothing_behind(
-    outbox: Outbox, real_server: Server, recipient: Inbox, tmp_path: Path
+    outbox: Outbox, real_server: SdkServer, recipient: Inbox, tmp_path: Path
 ) -> None:
     outbox.add(own=recipient.message("own"))
     account = real_server.named_agent(f"{recipient.name}-2", "publish")
@@ -195,7 +195,7 @@ def test_sigterm_makes_the_leak_test_clean_up(
 
 
 def test_leak_test_names_a_full_inbox(
-    sqlite_outbox: Outbox, real_server: Server, publisher: Account, tmp_path: Path
+    sqlite_outbox: Outbox, real_server: SdkServer, publisher: Account, tmp_path: Path
 ) -> None:
     small = Inbox(real_server, max_pending=2)
 

@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 
 from restante_agent.cli.main import main
 from tests.sdk.python.outbox.conftest import Inbox, Outbox, RelayFactory, drain
-from tests.sdk.python.real_server import Account, Server
+from tests.sdk.python.real_server import Account, SdkServer
 from tests.support.waiting import wait_until
 
 
@@ -143,7 +143,7 @@ def test_poison_row_fails_the_health_check_until_it_is_dismissed(
 
 @pytest.mark.slow
 def test_relay_without_a_projects_scope_says_to_grant_it_and_replay(
-    sqlite_outbox: Outbox, real_server: Server, recipient: Inbox, tmp_path: Path
+    sqlite_outbox: Outbox, real_server: SdkServer, recipient: Inbox, tmp_path: Path
 ) -> None:
     sqlite_outbox.add(a=recipient.message("a", project="other"))
     account = real_server.named_agent(f"{recipient.name}-2", "publish")

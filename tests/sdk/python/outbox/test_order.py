@@ -13,12 +13,12 @@ from restante_agent.outbox import enqueue, relay
 from restante_agent.outbox.database import DatabaseUnavailable
 from restante_agent.outbox.queues import Queues
 from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture
-def small_inbox(real_server: Server) -> Inbox:
+def small_inbox(real_server: SdkServer) -> Inbox:
     """Return an inbox that holds one pending event."""
     return Inbox(real_server, max_pending=1)
 
@@ -222,7 +222,7 @@ def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
 
 def test_ordering_key_spans_two_full_inboxes(
     outbox: Outbox,
-    real_server: Server,
+    real_server: SdkServer,
     recipient: Inbox,
     small_inbox: Inbox,
     make_relay: RelayFactory,

@@ -13,7 +13,7 @@ import pytest
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox import poison, queues, relay
 from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
-from tests.sdk.python.real_server import Server
+from tests.sdk.python.real_server import SdkServer
 
 pytestmark = pytest.mark.all_databases
 
@@ -213,7 +213,7 @@ def test_failures_that_are_not_about_the_row_leave_it_unsent(
 
 
 def test_relay_without_the_publish_scope_waits_for_it(
-    sqlite_outbox: Outbox, recipient: Inbox, real_server: Server, make_relay: RelayFactory
+    sqlite_outbox: Outbox, recipient: Inbox, real_server: SdkServer, make_relay: RelayFactory
 ) -> None:
     sqlite_outbox.add(**{f"row{n}": recipient.message(n) for n in range(20)})
     sqlite_outbox.add(other=recipient.message("other", project="other"))
@@ -315,7 +315,7 @@ def test_relay_honours_retry_after(
 
 def test_replay_keeps_the_key_and_the_poison_rows(
     outbox: Outbox,
-    real_server: Server,
+    real_server: SdkServer,
     recipient: Inbox,
     network: Network,
     make_relay: RelayFactory,
@@ -362,7 +362,7 @@ def test_replay_leaves_a_corrected_row_with_the_same_key(
 
 
 def test_replay_queues_the_latest_of_two_poison_rows_with_one_key(
-    outbox: Outbox, real_server: Server, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, real_server: SdkServer, recipient: Inbox, make_relay: RelayFactory
 ) -> None:
     late, worker = f"{recipient.name}-2", make_relay(outbox)
     for publication in ("not json", recipient.message("corrected", reply_to=late)):

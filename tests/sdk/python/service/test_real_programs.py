@@ -18,7 +18,7 @@ from restante_agent.cli.main import main
 from restante_agent.service.plan import Listener
 from tests.sdk.python.harness.test_own_tools import LOCAL
 from tests.sdk.python.logins import log_in_home
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.sdk.python.service.conftest import AWKWARD, print_listener, run_service
 from tests.support.processes import Process
 from tests.support.programs import debian
@@ -118,7 +118,7 @@ def test_harness_folder_must_not_contain_the_env_file(home: Path) -> None:
     assert "contains work/env" in result.stderr
 
 
-def test_remedy_for_a_secret_in_the_shell_works(real_server: Server) -> None:
+def test_remedy_for_a_secret_in_the_shell_works(real_server: SdkServer) -> None:
     agent = real_server.agent()
     listener = follow_remedy(
         *("listen", "--exec", 'echo "$MY_TOKEN$RESTANTE_CLIENT_SECRET"'),
@@ -136,7 +136,9 @@ def test_remedy_for_a_secret_in_the_shell_works(real_server: Server) -> None:
         assert wait_for_result(agent, event_id) == "it's #1 $HOME"
 
 
-def test_service_keeps_its_agent_and_picks_up_a_new_login(real_server: Server, home: Path) -> None:
+def test_service_keeps_its_agent_and_picks_up_a_new_login(
+    real_server: SdkServer, home: Path
+) -> None:
     agent = real_server.agent()
     log_in_home(real_server, home, agent.client_id)
     listener = print_listener("listen", "--exec", "echo done")
@@ -153,7 +155,7 @@ def test_service_keeps_its_agent_and_picks_up_a_new_login(real_server: Server, h
 
 @pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 def test_harness_reaches_the_shells_provider(
-    real_server: Server, home: Path, harness: Path
+    real_server: SdkServer, home: Path, harness: Path
 ) -> None:
     agent, key = real_server.agent(), "PROVIDER-KEY"
     log_in_home(real_server, home, agent.client_id)

@@ -12,7 +12,7 @@ import pytest
 from restante_agent import Agent, Ask, AsyncAgent, AttemptFailed, Client, Delivery, Turn
 from restante_agent.types import Settlement
 from tests.sdk.js.node_tests import run_program, with_package
-from tests.sdk.python.real_server import Account, Server
+from tests.sdk.python.real_server import Account, SdkServer
 
 pytestmark = pytest.mark.slow
 
@@ -66,14 +66,14 @@ def run_worker(request: pytest.FixtureRequest, tmp_path: Path) -> RunWorker:
 
 
 @pytest.fixture
-def peer(real_server: Server) -> Iterator[Client]:
+def peer(real_server: SdkServer) -> Iterator[Client]:
     with real_server.agent().client() as client:
         yield client
 
 
 @pytest.mark.parametrize("turn", [False, True])
 def test_next_worker_gets_the_answer(
-    real_server: Server, peer: Client, run_worker: RunWorker, *, turn: bool
+    real_server: SdkServer, peer: Client, run_worker: RunWorker, *, turn: bool
 ) -> None:
     asker = real_server.agent()
     event_id = peer.publish(asker.client_id, {"to": peer.agent_id, "turn": turn}).event_id
@@ -89,7 +89,7 @@ def test_next_worker_gets_the_answer(
 @pytest.mark.parametrize("turn", [False, True])
 @pytest.mark.parametrize("problem", ["recipient", "too-large", "scope", "full"])
 def test_refused_question_fails_the_attempt_unless_the_inbox_is_full(
-    real_server: Server, peer: Client, run_worker: RunWorker, problem: str, *, turn: bool
+    real_server: SdkServer, peer: Client, run_worker: RunWorker, problem: str, *, turn: bool
 ) -> None:
     asker = real_server.agent("read", "claim") if problem == "scope" else real_server.agent()
     if problem == "full":
@@ -107,7 +107,7 @@ def test_refused_question_fails_the_attempt_unless_the_inbox_is_full(
 
 
 def test_failure_has_its_reference_and_leaves_a_gap(
-    real_server: Server, peer: Client, run_worker: RunWorker
+    real_server: SdkServer, peer: Client, run_worker: RunWorker
 ) -> None:
     account = real_server.agent()
     failed, *later = (
@@ -120,7 +120,7 @@ def test_failure_has_its_reference_and_leaves_a_gap(
     assert [peer.receipts.get(event_id).result for event_id in later] == [1, 0]
 
 
-def test_repeated_release_returns_the_same_question(real_server: Server, peer: Client) -> None:
+def test_repeated_release_returns_the_same_question(real_server: SdkServer, peer: Client) -> None:
     with real_server.agent().client() as client:
         event_id = peer.publish(client.agent_id, {}).event_id
         client.claim()

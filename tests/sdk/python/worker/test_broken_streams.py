@@ -14,7 +14,7 @@ import pytest
 from restante_agent import Agent, Publication
 from tests.sdk.js.node_tests import PACKAGE
 from tests.sdk.python.agents import running
-from tests.sdk.python.real_server import Account, Server
+from tests.sdk.python.real_server import Account, SdkServer
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian
@@ -55,7 +55,7 @@ for (const { url, client_id: clientId, client_secret: clientSecret } of JSON.par
 
 
 @pytest.fixture
-def accounts(real_server: Server, tmp_path: Path, sdk: str) -> Iterator[dict[str, Account]]:
+def accounts(real_server: SdkServer, tmp_path: Path, sdk: str) -> Iterator[dict[str, Account]]:
     """Start nginx, and return an agent for each fault."""
     ports = {name: free_port() for name in FAULTS}
     servers = "\n".join(
@@ -96,7 +96,7 @@ def accounts(real_server: Server, tmp_path: Path, sdk: str) -> Iterator[dict[str
 
 @pytest.mark.parametrize("sdk", ["python", "javascript"])
 def test_worker_finds_events_by_polling(
-    real_server: Server, accounts: dict[str, Account], tmp_path: Path, sdk: str
+    real_server: SdkServer, accounts: dict[str, Account], tmp_path: Path, sdk: str
 ) -> None:
     with ExitStack() as stack:
         if sdk == "python":

@@ -12,7 +12,7 @@ import restante_agent as sdk
 from restante_agent.resources import leases
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import problem
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer
 from tests.sdk.python.worker.test_give_up import FetcherFactory, unreachable
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
@@ -21,7 +21,7 @@ MESSAGES = ("short", "🎈" * 20_000, "\x01\0\ud800" * 20_000, "line\n" * 20_000
 
 @pytest.mark.parametrize("options", [{}, {"send_traces": False}])
 def test_traces_fit_and_are_sent_unless_turned_off(
-    real_server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
+    real_server: SdkServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
 ) -> None:
     def read_invoice(delivery: sdk.Delivery) -> None:
         raise ValueError(MESSAGES[delivery.event.payload["n"]])

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import restante_agent as sdk
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer
 
 
 class UnreadableError(Exception):
@@ -31,7 +31,7 @@ MISTAKES: list[tuple[Any, str]] = [
 
 
 def test_handler_mistake_fails_one_attempt_and_is_named(
-    real_server: Server, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    real_server: SdkServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         mistake, _ = MISTAKES[delivery.event.payload["n"]]

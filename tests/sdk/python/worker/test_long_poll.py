@@ -16,7 +16,7 @@ from restante_agent.worker import loop
 from tests.sdk.python.agents import ManualFetcher, claim_requests, make_agent, noop_handler, running
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_server import ConnectionBroken, FakeServer
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.clock import FakeClock
 from tests.support.waiting import wait_until
 
@@ -122,7 +122,7 @@ class RequestLog(httpx2.HTTPTransport):
 
 
 @pytest.fixture
-def account(real_server: Server, request: pytest.FixtureRequest) -> Account:
+def account(real_server: SdkServer, request: pytest.FixtureRequest) -> Account:
     return real_server.named_agent(request.node.name.replace("_", "-")[:50].strip("-"))
 
 

@@ -20,7 +20,7 @@ from restante_agent.cli.main import main
 from restante_agent.types import Claim
 from restante_agent.worker import outage
 from restante_agent.worker.loop import Fetcher
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.waiting import wait_until
 
 
@@ -30,7 +30,7 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def account(real_server: Server, tmp_path: Path) -> Account:
+def account(real_server: SdkServer, tmp_path: Path) -> Account:
     return real_server.named_agent(f"outage-{abs(hash(tmp_path))}")
 
 
@@ -155,7 +155,7 @@ def test_claim_in_flight_starts_no_handler(
 
 @pytest.mark.parametrize("max_in_flight", [1, 100])
 def test_events_that_always_report_an_outage_do_not_block_others(
-    real_server: Server, client: Client, tmp_path: Path, max_in_flight: int
+    real_server: SdkServer, client: Client, tmp_path: Path, max_in_flight: int
 ) -> None:
     real_server.administer("PATCH", f"agents/{client.agent_id}", max_in_flight=max_in_flight)
     broken, others = publish(client, 3, priority=9), set(publish(client, 3))
@@ -171,7 +171,7 @@ def test_events_that_always_report_an_outage_do_not_block_others(
 
 
 def test_each_try_uses_one_claim_of_the_hourly_limit(
-    real_server: Server, client: Client, tmp_path: Path
+    real_server: SdkServer, client: Client, tmp_path: Path
 ) -> None:
     real_server.administer("PATCH", f"agents/{client.agent_id}", max_claims_per_hour=10)
     ids = publish(client, 4)

@@ -22,7 +22,7 @@ from tests.sdk.python.agents import claim_requests, make_agent, running
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.python.fake_server import ConnectionBroken, FakeServer
-from tests.sdk.python.real_server import PROJECT, Server
+from tests.sdk.python.real_server import PROJECT, SdkServer
 from tests.support.clock import FakeClock
 from tests.support.waiting import wait_until
 
@@ -217,7 +217,7 @@ def test_cancelled_async_run_acks_finished_and_releases_waiting_events(
 
 
 @pytest.mark.slow
-def test_repeated_untried_releases_do_not_quarantine(real_server: Server) -> None:
+def test_repeated_untried_releases_do_not_quarantine(real_server: SdkServer) -> None:
     with real_server.agent().client() as client:
         client.publish(Publication(recipients=[client.agent_id], type="t", payload={}))
         for _ in range(Limits().max_releases + 1):
@@ -246,7 +246,7 @@ Agent(Client(), handle, stream=False).run(until_empty=True)
 
 
 @pytest.mark.slow
-def test_poison_event_quarantines_no_other_event(real_server: Server, tmp_path: Path) -> None:
+def test_poison_event_quarantines_no_other_event(real_server: SdkServer, tmp_path: Path) -> None:
     account, poison = real_server.agent(), 9  # The fourth claim gets events 7 to 11.
     max_attempts = [5] * poison + [3, 2, 5, 1, 1, 2, 2, 1, 5]
     publications = [

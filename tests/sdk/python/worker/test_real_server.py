@@ -14,7 +14,7 @@ import pytest
 
 from restante_agent import Agent, AsyncAgent, Client, Delivery, Publication
 from restante_agent.types import Summary
-from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
@@ -30,8 +30,8 @@ ODD = {
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    made = Server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="2")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
+    made = start_sdk_server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="2")
     yield made
     made.served.process.kill_group()
 
@@ -71,7 +71,7 @@ def statuses(account: Account) -> list[str]:
     return [event.status for event in watcher(account).events.list(0, limit=100).events]
 
 
-def test_handler_receives_the_payload_unchanged(server: Server, tmp_path: Path) -> None:
+def test_handler_receives_the_payload_unchanged(server: SdkServer, tmp_path: Path) -> None:
     account, seen = server.agent(), []
 
     def handle(delivery: Delivery) -> dict[str, object]:
@@ -97,7 +97,7 @@ def test_handler_receives_the_payload_unchanged(server: Server, tmp_path: Path) 
 
 
 def test_result_with_a_lone_surrogate_rejects_the_event(
-    server: Server, tmp_path: Path, listen: Callable[..., Process]
+    server: SdkServer, tmp_path: Path, listen: Callable[..., Process]
 ) -> None:
     """Lone surrogates and very deep nesting are valid JSON, but the server rejects them."""
     account, deep = server.agent(), {"a": [[]]}
@@ -117,7 +117,7 @@ def test_result_with_a_lone_surrogate_rejects_the_event(
 
 
 def test_killed_listener_and_server_lose_no_events(
-    server: Server, tmp_path: Path, listen: Callable[..., Process]
+    server: SdkServer, tmp_path: Path, listen: Callable[..., Process]
 ) -> None:
     account = server.agent()
     out, gate = tmp_path / "out", tmp_path / "gate"
@@ -141,7 +141,9 @@ def test_killed_listener_and_server_lose_no_events(
     assert worked == list(range(7))
 
 
-def test_sigterm_releases_unfinished_events(server: Server, listen: Callable[..., Process]) -> None:
+def test_sigterm_releases_unfinished_events(
+    server: SdkServer, listen: Callable[..., Process]
+) -> None:
     account = server.agent()
     event_id = publish(account, {"type": "long"})
     listener = listen(account, "--exec", "sleep 60", "--drain", "0.2")
@@ -153,7 +155,7 @@ def test_sigterm_releases_unfinished_events(server: Server, listen: Callable[...
     assert (detail.status, detail.attempts, detail.last_error) == ("pending", 0, None)
 
 
-def test_commands_publish_claim_and_settle(server: Server, tmp_path: Path) -> None:
+def test_commands_publish_claim_and_settle(server: SdkServer, tmp_path: Path) -> None:
     account = server.agent()
     state = tmp_path / "state"
 
@@ -177,7 +179,7 @@ def test_commands_publish_claim_and_settle(server: Server, tmp_path: Path) -> No
     assert shown["status"] == "completed"
 
 
-def test_async_agent_handles_a_backlog(server: Server, tmp_path: Path) -> None:
+def test_async_agent_handles_a_backlog(server: SdkServer, tmp_path: Path) -> None:
     account = server.agent()
     with account.client() as client:
         client.publish_many(

@@ -28,7 +28,7 @@ from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.sdk.js.node_tests import run_program, with_package
 from tests.sdk.python.callbacks.requests import Post, deliver, post_to_asgi, post_to_flask
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, Server
+from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
 from tests.support.waiting import wait_until
 
 INVALID, TOO_LARGE = "result_invalid", "result_too_large"
@@ -88,7 +88,7 @@ def run_node(account: Account, folder: Path, program: str) -> Any:
 @pytest.mark.parametrize("mode", ["blocking", "async"])
 @pytest.mark.slow
 def test_python_results_are_stored_or_rejected(
-    real_server: Server, tmp_path: Path, mode: str
+    real_server: SdkServer, tmp_path: Path, mode: str
 ) -> None:
     cycle: list[Any] = []
     cycle += [cycle, cycle]
@@ -138,7 +138,7 @@ def test_python_results_are_stored_or_rejected(
 
 
 @pytest.mark.slow
-def test_javascript_results_are_stored_or_rejected(real_server: Server, tmp_path: Path) -> None:
+def test_javascript_results_are_stored_or_rejected(real_server: SdkServer, tmp_path: Path) -> None:
     plain = [0, "", [], False, {}, None, "text", {"answer": "word " * 1800}, nested(MAX_DEPTH)]
     invalid = ["NaN", "cycle", '"\\ud800"', "new Set([1])", "{a: new Map()}", "[() => 1]"]
     invalid += ["new Date(NaN)", "new (class { #x = 1 })()", json.dumps(nested(MAX_DEPTH + 1))]
@@ -173,7 +173,7 @@ def test_javascript_results_are_stored_or_rejected(real_server: Server, tmp_path
 
 
 def test_oversized_result_from_before_a_crash_rejects_the_event(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
     with real_server.agent().client() as client:
         (event_id,) = publish(client)
@@ -190,7 +190,7 @@ def test_oversized_result_from_before_a_crash_rejects_the_event(
 
 @pytest.mark.slow
 def test_javascript_rejects_an_oversized_result_from_before_a_crash(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
     account = real_server.agent()
     with account.client() as client:
@@ -206,7 +206,7 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
 
 
 @pytest.mark.slow
-def test_exec_output_is_stored_or_rejected(real_server: Server, tmp_path: Path) -> None:
+def test_exec_output_is_stored_or_rejected(real_server: SdkServer, tmp_path: Path) -> None:
     cases = [
         (b"two\nlines\n", "two\nlines"),
         (b"crlf\r\n", "crlf"),
@@ -232,7 +232,7 @@ def test_exec_output_is_stored_or_rejected(real_server: Server, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path: Path) -> None:
+def test_commands_send_json_results_byte_for_byte(real_server: SdkServer, tmp_path: Path) -> None:
     account = real_server.agent()
     with account.client() as client:
         ids = publish(client, len(EXACT) + 1)
@@ -251,7 +251,7 @@ def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path:
 
 
 @pytest.mark.slow
-def test_exec_command_reports_progress(real_server: Server, tmp_path: Path) -> None:
+def test_exec_command_reports_progress(real_server: SdkServer, tmp_path: Path) -> None:
     account = real_server.agent()
     command = (
         f'{shlex.join(COMMAND)} renew "$RESTANTE_EVENT_ID" --generation "$RESTANTE_CLAIM_GENERATION"'
@@ -276,7 +276,7 @@ def test_record_keeps_a_result_byte_for_byte(tmp_path: Path, text: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "code"), [(0, 0), (OVER_PAYLOAD_LIMIT, 3)])
 def test_ack_command_stores_or_rejects(
-    real_server: Server, tmp_path: Path, size: int, code: int
+    real_server: SdkServer, tmp_path: Path, size: int, code: int
 ) -> None:
     account = real_server.agent()
     with account.client() as client:
@@ -298,7 +298,7 @@ def test_ack_command_stores_or_rejects(
     ],
 )
 def test_receiver_sends_a_turn_through_the_client(
-    real_server: Server, post: Post, turn: sdk.Turn, expected: Any, *, is_async: bool
+    real_server: SdkServer, post: Post, turn: sdk.Turn, expected: Any, *, is_async: bool
 ) -> None:
     account = real_server.agent("read", "claim", "publish", "memory")
     with account.client() as client:
@@ -311,7 +311,7 @@ def test_receiver_sends_a_turn_through_the_client(
 
 @pytest.mark.parametrize("asks", [False, True])
 def test_receiver_tells_wrong_credentials_from_an_ended_lease(
-    real_server: Server, *, asks: bool
+    real_server: SdkServer, *, asks: bool
 ) -> None:
     with real_server.agent().client() as client, real_server.agent().client() as other:
         action = sdk.Ask(other.agent_id, {}) if asks else sdk.Turn()
@@ -324,7 +324,9 @@ def test_receiver_tells_wrong_credentials_from_an_ended_lease(
 
 
 @pytest.mark.slow
-def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_path: Path) -> None:
+def test_javascript_names_what_is_wrong_with_a_result(
+    real_server: SdkServer, tmp_path: Path
+) -> None:
     cases = {
         "(function* () {})()": "result is of type Generator,",
         "{at: new Date(NaN)}": "result.at is an invalid date",
@@ -356,7 +358,7 @@ def test_record_bounds_the_total_size_of_large_results(
 
 
 def test_progress_reaches_the_receipt_and_the_next_attempt(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         if delivery.progress is not None:
@@ -373,7 +375,9 @@ def test_progress_reaches_the_receipt_and_the_next_attempt(
         assert outcome(client, event_id) == [{"step": 3}, {"step": 3}]
 
 
-def test_javascript_progress_reaches_the_next_attempt(real_server: Server, tmp_path: Path) -> None:
+def test_javascript_progress_reaches_the_next_attempt(
+    real_server: SdkServer, tmp_path: Path
+) -> None:
     program = """
         import assert from "node:assert/strict";
         await new Agent(new Client(), (delivery) => {
@@ -391,7 +395,7 @@ def test_javascript_progress_reaches_the_next_attempt(real_server: Server, tmp_p
         assert outcome(client, event_id) == {"step": 3}
 
 
-def test_claims_follows_all_pages(real_server: Server, tmp_path: Path) -> None:
+def test_claims_follows_all_pages(real_server: SdkServer, tmp_path: Path) -> None:
     account = real_server.agent()
     with account.client() as client:
         ids = []
@@ -406,7 +410,7 @@ def test_claims_follows_all_pages(real_server: Server, tmp_path: Path) -> None:
 
 
 def test_title_reaches_the_prompt_and_tail_despite_a_bad_run(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         delivery.run = sdk.types.RunReport(step="\ud800" * 300, cost_usd=float("nan"), turns=2)
@@ -425,7 +429,7 @@ def test_title_reaches_the_prompt_and_tail_despite_a_bad_run(
 
 
 def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
-    real_server: Server, tmp_path: Path
+    real_server: SdkServer, tmp_path: Path
 ) -> None:
     fetch, calls = Fetcher.fetch, count(1)
 
@@ -462,5 +466,5 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
         with patch.object(Fetcher, "fetch", fetch_across_a_sleep):
             agent.run(until_empty=True)
     ids = [bytes.fromhex(event.event_id.removeprefix("evt_"))]
-    (run,) = real_server._database.run(lambda session: load_runs(session, ids))
+    (run,) = real_server.served.database.run(lambda session: load_runs(session, ids))
     assert run.report["cost_usd"] == 13
