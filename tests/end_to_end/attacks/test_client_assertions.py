@@ -1,4 +1,4 @@
-"""Attacks on private_key_jwt client authentication (JO-084 to JO-092)."""
+"""Attacks on private_key_jwt client authentication."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def change_address(carol: KeyClient) -> KeyClient:
     return carol
 
 
-def test_jo_084_wrong_audience_is_rejected(carol: KeyClient) -> None:
+def test_wrong_audience_is_rejected(carol: KeyClient) -> None:
     issuer = carol.who.target_server.issuer
     for aud in (
         *("https://other.example", f"{issuer}/", carol.token_endpoint.replace("http:", "https:")),
@@ -53,7 +53,7 @@ def test_jo_084_wrong_audience_is_rejected(carol: KeyClient) -> None:
         assert carol.request_token(carol.assertion(aud=good)).status_code == 200
 
 
-def test_jo_085_replayed_assertion_is_rejected(carol: KeyClient) -> None:
+def test_replayed_assertion_is_rejected(carol: KeyClient) -> None:
     """Of several concurrent copies, exactly one is accepted."""
     once = carol.assertion()
     assert carol.request_token(once).status_code == 200
@@ -93,26 +93,24 @@ def test_jo_085_replayed_assertion_is_rejected(carol: KeyClient) -> None:
         {"jti": 7},
     ],
 )
-def test_jo_086_invalid_lifetime_is_rejected(carol: KeyClient, claims: dict[str, Any]) -> None:
+def test_invalid_lifetime_is_rejected(carol: KeyClient, claims: dict[str, Any]) -> None:
     assert carol.request_token(carol.assertion(**claims)).error == INVALID
     assert carol.request_token().status_code == 200
 
 
-def test_jo_087_issuer_must_equal_subject(carol: KeyClient, acme: TargetTenant) -> None:
+def test_issuer_must_equal_subject(carol: KeyClient, acme: TargetTenant) -> None:
     eve = acme.agent()
     for claims in ({"iss": eve.id}, {"sub": eve.id}, {"iss": None}, {"sub": None}, {"sub": 5}):
         assert carol.request_token(carol.assertion(**claims)).error == INVALID
 
 
-def test_jo_088_assertion_for_another_client_is_rejected(
-    carol: KeyClient, acme: TargetTenant
-) -> None:
+def test_assertion_for_another_client_is_rejected(carol: KeyClient, acme: TargetTenant) -> None:
     other, plain = register_key(acme.agent()), acme.agent()
     for named in (other.who.id, plain.id, unknown_id("agt"), unknown_id("svc"), "restante-agent"):
         assert carol.request_token(carol.assertion(iss=named, sub=named)).error == INVALID
 
 
-def test_jo_089_algorithm_must_match_the_registered_key(acme: TargetTenant) -> None:
+def test_algorithm_must_match_the_registered_key(acme: TargetTenant) -> None:
     large = rsa.generate_private_key(65537, 2048)
     for key in (ec.generate_private_key(ec.SECP256R1()), large, None):
         one = acme.agent()
@@ -137,7 +135,7 @@ def test_jo_089_algorithm_must_match_the_registered_key(acme: TargetTenant) -> N
     assert client.request_token(f"{unsigned}.{claims}.").error == INVALID
 
 
-def test_jo_090_malformed_assertion_is_rejected(carol: KeyClient) -> None:
+def test_malformed_assertion_is_rejected(carol: KeyClient) -> None:
     head, body, sign = carol.assertion().split(".")
     deep = b'{"x":' + b"[" * 10_000 + b"]" * 10_000 + b"}"
     shallower = b'{"x":' + b"[" * 2_900 + b"]" * 2_900 + b"}"
@@ -158,7 +156,7 @@ def test_jo_090_malformed_assertion_is_rejected(carol: KeyClient) -> None:
     assert change_address(carol).request_token().status_code == 200
 
 
-def test_jo_091_wrong_assertion_type_is_rejected(carol: KeyClient) -> None:
+def test_wrong_assertion_type_is_rejected(carol: KeyClient) -> None:
     http, good = carol.who.client, carol.assertion
     for kind in (
         "urn:ietf:params:oauth:client-assertion-type:saml2-bearer",
@@ -187,7 +185,7 @@ def test_jo_091_wrong_assertion_type_is_rejected(carol: KeyClient) -> None:
         assert response.error == "400 invalid_request"
 
 
-def test_jo_092_mismatched_client_id_is_rejected(carol: KeyClient, acme: TargetTenant) -> None:
+def test_mismatched_client_id_is_rejected(carol: KeyClient, acme: TargetTenant) -> None:
     for named in (acme.agent().id, "restante-agent", unknown_id("agt")):
         assert carol.request_token(client_id=named).error == "400 invalid_request"
     assert carol.request_token(client_id=carol.who.id).status_code == 200

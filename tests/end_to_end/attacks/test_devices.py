@@ -1,4 +1,4 @@
-"""Attacks on the device authorization grant (JO-074 to JO-083)."""
+"""Attacks on the device authorization grant."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def polled_before(bob: Attacker, code: str, seconds: float) -> None:
     change_device(bob, code, polled_at=now - timedelta(seconds=seconds))
 
 
-def test_jo_074_fast_polling_is_slowed_down(bob: Attacker) -> None:
+def test_fast_polling_is_slowed_down(bob: Attacker) -> None:
     code = begin(bob)["device_code"]
     assert poll(bob, code).error == "400 authorization_pending"
     for before, error, interval in (
@@ -58,7 +58,7 @@ def test_jo_074_fast_polling_is_slowed_down(bob: Attacker) -> None:
         assert row_of(bob, code).interval_seconds == interval
 
 
-def test_jo_075_unapproved_code_is_pending(bob: Attacker) -> None:
+def test_unapproved_code_is_pending(bob: Attacker) -> None:
     begun = begin(bob)
     assert begun["interval"] == 5
     for _ in range(3):
@@ -66,7 +66,7 @@ def test_jo_075_unapproved_code_is_pending(bob: Attacker) -> None:
         polled_before(bob, begun["device_code"], 6)
 
 
-def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Member) -> None:
+def test_expired_code_is_rejected(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     over = bob.target_server.run(database_now) - timedelta(seconds=1)
     change_device(bob, begun["device_code"], expires_at=over)
@@ -81,7 +81,7 @@ def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Member) -> None
     assert poll(bob, approved["device_code"]).error == "400 expired_token"
 
 
-def test_jo_077_denied_code_returns_access_denied(bob: Attacker, manager: Member) -> None:
+def test_denied_code_returns_access_denied(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     assert manager.refuse(begun["user_code"]).status_code == 200
     for _ in range(2):
@@ -90,7 +90,7 @@ def test_jo_077_denied_code_returns_access_denied(bob: Attacker, manager: Member
     assert poll(bob, begun["device_code"]).error == "400 access_denied"
 
 
-def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Member) -> None:
+def test_device_code_works_only_once(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     assert manager.approve(begun["user_code"]).status_code == 200
     with ThreadPoolExecutor(6) as pool:
@@ -102,7 +102,7 @@ def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Member) -> N
     assert len(bob.target_server.audited("token.issue", bob.id)) == 1
 
 
-def test_jo_079_code_of_another_client_is_rejected(
+def test_code_of_another_client_is_rejected(
     bob: Attacker, acme: TargetTenant, manager: Member
 ) -> None:
     begun, eve = begin(bob), acme.agent()
@@ -113,7 +113,7 @@ def test_jo_079_code_of_another_client_is_rejected(
     assert poll(bob, begun["device_code"]).status_code == 200
 
 
-def test_jo_080_user_code_guessing_is_rate_limited(
+def test_user_code_guessing_is_rate_limited(
     bob: Attacker, acme: TargetTenant, manager: Member
 ) -> None:
     """The limits per minute are 10 per member or address, and 200 per tenant."""
@@ -152,7 +152,7 @@ def csrf_of(manager: Member) -> str:
     )
 
 
-def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager: Member) -> None:
+def test_opening_verification_url_does_not_approve(bob: Attacker, manager: Member) -> None:
     """Approval needs the form, which is bound to the member's session."""
     begun = begin(bob)
     target = begun["verification_uri_complete"].removeprefix(bob.target_server.issuer)
@@ -175,7 +175,7 @@ def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager
     assert row_of(bob, begun["device_code"]).status == "pending"
 
 
-def test_jo_082_member_of_another_tenant_cannot_approve(bob: Attacker, manager: Member) -> None:
+def test_member_of_another_tenant_cannot_approve(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     stranger = new_member(bob.target_server.tenant())
     for target in ("/device", "/device/approve", "/device/refuse"):
@@ -195,7 +195,7 @@ def test_jo_082_member_of_another_tenant_cannot_approve(bob: Attacker, manager: 
     assert manager.approve(begun["user_code"]).status_code == 200
 
 
-def test_jo_083_unknown_code_is_rejected(bob: Attacker) -> None:
+def test_unknown_code_is_rejected(bob: Attacker) -> None:
     for code in ("rstd_" + "A" * 43, "x", "\x00", "\u00e9", "A" * 9000, "' OR 1=1 -- "):
         assert poll(bob, code).error == "400 invalid_grant"
     form = {"grant_type": DEVICE, "client_id": bob.id}

@@ -1,4 +1,4 @@
-"""Access tokens with tampered, expired or wrong claims (JO-016 to JO-032)."""
+"""Access tokens with tampered, expired or wrong claims."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def assert_accepted(alice: Attacker, *tokens: str) -> None:
         assert response.status_code == 200, response.data
 
 
-def test_jo_016_damaged_signature_is_rejected(alice: Attacker) -> None:
+def test_damaged_signature_is_rejected(alice: Attacker) -> None:
     head, body, signature = alice.token.split(".")
     raw = decode(signature)
     assert_rejected(alice, f"{head}.{body}.", f"{head}.{body}", f"{head}.{body}.{encode(raw[:32])}")
@@ -42,13 +42,13 @@ def test_jo_016_damaged_signature_is_rejected(alice: Attacker) -> None:
     )
 
 
-def test_jo_017_swapped_payload_is_rejected(alice: Attacker) -> None:
+def test_swapped_payload_is_rejected(alice: Attacker) -> None:
     other = alice.signed_in("agent:a:read").token.split(".")
     head, _, signature = alice.token.split(".")
     assert_rejected(alice, f"{head}.{other[1]}.{signature}", f"{head}.{other[1]}.{other[2][::-1]}")
 
 
-def test_jo_018_duplicate_claim_is_rejected(alice: Attacker, acme: TargetTenant) -> None:
+def test_duplicate_claim_is_rejected(alice: Attacker, acme: TargetTenant) -> None:
     victim = acme.agent()
     plain = json.dumps(payload_of(alice.token))[1:-1]
     for first, second in ((victim.id, alice.id), (alice.id, victim.id)):
@@ -60,7 +60,7 @@ def test_jo_018_duplicate_claim_is_rejected(alice: Attacker, acme: TargetTenant)
     assert_rejected(alice, alice.forged(claims=scopes))
 
 
-def test_jo_019_noncanonical_encoding_is_rejected(alice: Attacker) -> None:
+def test_noncanonical_encoding_is_rejected(alice: Attacker) -> None:
     head, body, signature = alice.token.split(".")
     # 64 bytes leave four bits of the last letter unused
     last = ALPHABET[ALPHABET.index(signature[-1]) ^ 1]
@@ -77,7 +77,7 @@ def test_jo_019_noncanonical_encoding_is_rejected(alice: Attacker) -> None:
         assert_rejected(alice, spaced)
 
 
-def test_jo_020_expired_token_is_rejected(alice: Attacker) -> None:
+def test_expired_token_is_rejected(alice: Attacker) -> None:
     """There is no leeway, because tokens are issued and checked with the same clock."""
     now = alice.target_server.now()
     assert_rejected(
@@ -89,7 +89,7 @@ def test_jo_020_expired_token_is_rejected(alice: Attacker) -> None:
     assert LEEWAY_SECONDS <= 30
 
 
-def test_jo_021_future_nbf_is_rejected(alice: Attacker) -> None:
+def test_future_nbf_is_rejected(alice: Attacker) -> None:
     now = alice.target_server.now()
     assert_rejected(
         alice,
@@ -99,21 +99,21 @@ def test_jo_021_future_nbf_is_rejected(alice: Attacker) -> None:
     )
 
 
-def test_jo_022_future_iat_is_rejected(alice: Attacker) -> None:
+def test_future_iat_is_rejected(alice: Attacker) -> None:
     now = alice.target_server.now()
     assert_rejected(
         alice, alice.with_claims(iat=now + 600, exp=now + 1200), alice.with_claims(iat=now + 60)
     )
 
 
-def test_jo_023_missing_exp_or_iat_is_rejected(alice: Attacker) -> None:
+def test_missing_exp_or_iat_is_rejected(alice: Attacker) -> None:
     assert_rejected(alice, alice.with_claims(exp=None), alice.with_claims(iat=None))
 
 
 @pytest.mark.parametrize(
     "exp", ['"9999999999"', "1e400", "true", "null", "-1", "1" + "0" * 18, "[]", "1.5"]
 )
-def test_jo_024_invalid_exp_is_rejected(alice: Attacker, exp: str) -> None:
+def test_invalid_exp_is_rejected(alice: Attacker, exp: str) -> None:
     claims = {k: v for k, v in payload_of(alice.token).items() if k != "exp"}
     text = json.dumps(claims)[:-1] + f',"exp":{exp}}}'
     assert_rejected(alice, alice.forged(claims=text.encode()))
@@ -122,7 +122,7 @@ def test_jo_024_invalid_exp_is_rejected(alice: Attacker, exp: str) -> None:
     assert_rejected(alice, alice.with_claims(exp=[now + 60]))
 
 
-def test_jo_025_wrong_audience_is_rejected(alice: Attacker) -> None:
+def test_wrong_audience_is_rejected(alice: Attacker) -> None:
     issuer = alice.target_server.issuer
     for aud in (
         "https://other.example",
@@ -134,21 +134,21 @@ def test_jo_025_wrong_audience_is_rejected(alice: Attacker) -> None:
         assert_rejected(alice, alice.with_claims(aud=aud), alice.with_claims(aud=[aud]))
 
 
-def test_jo_026_missing_audience_is_rejected(alice: Attacker) -> None:
+def test_missing_audience_is_rejected(alice: Attacker) -> None:
     odd: list[Any] = [[], {}, "", 1, True, {alice.target_server.issuer: 1}]
     assert_rejected(
         alice, alice.with_claims(aud=None), *(alice.with_claims(aud=aud) for aud in odd)
     )
 
 
-def test_jo_027_audience_list_with_the_server_is_accepted(alice: Attacker) -> None:
+def test_audience_list_with_the_server_is_accepted(alice: Attacker) -> None:
     assert_accepted(
         alice, alice.with_claims(aud=["https://other.example", alice.target_server.issuer])
     )
     assert_accepted(alice, alice.with_claims(aud=[alice.target_server.issuer]))
 
 
-def test_jo_028_wrong_issuer_is_rejected(alice: Attacker) -> None:
+def test_wrong_issuer_is_rejected(alice: Attacker) -> None:
     issuer = alice.target_server.issuer
     for iss in (
         *("https://other.example", f"{issuer}/", issuer.upper()),
@@ -157,7 +157,7 @@ def test_jo_028_wrong_issuer_is_rejected(alice: Attacker) -> None:
         assert_rejected(alice, alice.with_claims(iss=iss))
 
 
-def test_jo_029_id_token_is_not_an_access_token(alice: Attacker) -> None:
+def test_id_token_is_not_an_access_token(alice: Attacker) -> None:
     now = alice.target_server.now()
     idp = OKPKey.generate_key("Ed25519")
     claims = {
@@ -185,18 +185,18 @@ def test_jo_029_id_token_is_not_an_access_token(alice: Attacker) -> None:
     assert_rejected(alice, alice.forged(claims=own))
 
 
-def test_jo_030_missing_or_wrong_typ_is_rejected(alice: Attacker) -> None:
+def test_missing_or_wrong_typ_is_rejected(alice: Attacker) -> None:
     assert_rejected(alice, alice.with_header(typ=None))
     for typ in ("", " ", "jwt", "id+jwt", "at", "application/jwt", "at+jwt ", ["at+jwt"], 1):
         assert_rejected(alice, alice.with_header(typ=typ))
 
 
-def test_jo_031_typ_is_case_insensitive(alice: Attacker) -> None:
+def test_typ_is_case_insensitive(alice: Attacker) -> None:
     for typ in ("AT+JWT", "at+JWT", "application/at+jwt", "Application/At+Jwt"):
         assert_accepted(alice, alice.with_header(typ=typ))
 
 
-def test_jo_032_assertions_and_tokens_are_not_interchangeable(alice: Attacker) -> None:
+def test_assertions_and_tokens_are_not_interchangeable(alice: Attacker) -> None:
     target_server, key = alice.target_server, Ed25519PrivateKey.generate()
     jwk = OKPKey.import_key(key.public_key()).as_dict(private=False)
     target_server.run(lambda s: add_client_key(s, alice.raw, jwk))

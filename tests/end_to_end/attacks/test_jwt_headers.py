@@ -1,4 +1,4 @@
-"""Access tokens with a forged header or signature (JO-001 to JO-015)."""
+"""Access tokens with a forged header or signature."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ def assert_rejected(alice: Attacker, *tokens: str) -> None:
         assert alice.stats(token).is_invalid_token, token[:80]
 
 
-def test_jo_001_alg_none_is_rejected(alice: Attacker) -> None:
+def test_alg_none_is_rejected(alice: Attacker) -> None:
     assert alice.stats().status_code == 200
     assert_rejected(alice, unsigned(alice, alg="none") + ".")
 
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
-def test_jo_002_alg_none_variants_are_rejected(alice: Attacker, alg: str) -> None:
+def test_alg_none_variants_are_rejected(alice: Attacker, alg: str) -> None:
     assert_rejected(alice, unsigned(alice, alg=alg) + ".", unsigned(alice, alg=alg))
 
 
-def test_jo_003_hmac_with_the_public_key_is_rejected(alice: Attacker) -> None:
+def test_hmac_with_the_public_key_is_rejected(alice: Attacker) -> None:
     """Every encoding of the public key is tried as the secret."""
     response = alice.client.get("/oauth/jwks.json")
     (published,) = (
@@ -63,7 +63,7 @@ def test_jo_003_hmac_with_the_public_key_is_rejected(alice: Attacker) -> None:
         assert_rejected(alice, sign_with_hmac(alice, secret))
 
 
-def test_jo_004_algorithm_must_match_the_key(alice: Attacker) -> None:
+def test_algorithm_must_match_the_key(alice: Attacker) -> None:
     for alg in ("ES256", "PS256", "RS256", "Ed448", "Ed25519", "HS256", "ES256K"):
         assert_rejected(alice, alice.with_header(alg=alg))
     elliptic, large = ec.generate_private_key(ec.SECP256R1()), rsa.generate_private_key(65537, 2048)
@@ -75,7 +75,7 @@ def test_jo_004_algorithm_must_match_the_key(alice: Attacker) -> None:
     assert_rejected(alice, f"{message}.{encode(large.sign(message.encode(), pss, SHA256()))}")
 
 
-def test_jo_005_hmac_with_a_known_secret_is_rejected(alice: Attacker) -> None:
+def test_hmac_with_a_known_secret_is_rejected(alice: Attacker) -> None:
     for secret in (b"", b"secret", b"changeme", alice.target_server.issuer.encode(), bytes(32)):
         assert_rejected(alice, sign_with_hmac(alice, secret))
     keys = alice.client.get("/oauth/jwks.json").json["keys"]
@@ -85,7 +85,7 @@ def test_jo_005_hmac_with_a_known_secret_is_rejected(alice: Attacker) -> None:
 @pytest.mark.parametrize(
     "kid", ["../../../../dev/null", "/proc/self/environ", "/dev/null", "file:///etc/passwd", "\x00"]
 )
-def test_jo_006_path_traversal_in_kid_is_rejected(alice: Attacker, kid: str) -> None:
+def test_path_traversal_in_kid_is_rejected(alice: Attacker, kid: str) -> None:
     assert_rejected(alice, sign_with_hmac(alice, b"", kid=kid), alice.with_header(kid=kid))
 
 
@@ -100,7 +100,7 @@ def test_jo_006_path_traversal_in_kid_is_rejected(alice: Attacker, kid: str) -> 
     ],
 )
 @pytest.mark.usefixtures("backend")
-def test_jo_007_sql_injection_in_kid_is_rejected(alice: Attacker, kid: str) -> None:
+def test_sql_injection_in_kid_is_rejected(alice: Attacker, kid: str) -> None:
     unknown = alice.stats(alice.with_header(kid="unknown"))
     for token in (sign_with_hmac(alice, b"secret", kid=kid), alice.with_header(kid=kid)):
         response = alice.stats(token)
@@ -108,7 +108,7 @@ def test_jo_007_sql_injection_in_kid_is_rejected(alice: Attacker, kid: str) -> N
         assert response.json["detail"] == unknown.json["detail"]
 
 
-def test_jo_008_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) -> None:
+def test_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) -> None:
     assert alice.stats().status_code == 200
     authenticator = alice.target_server.app.extensions["restante"].authenticator
     foreign, start = OKPKey.generate_key("Ed25519"), authenticator.monotonic()
@@ -124,14 +124,14 @@ def test_jo_008_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) 
     assert alice.stats().status_code == 200
 
 
-def test_jo_009_missing_or_invalid_kid_is_rejected(alice: Attacker) -> None:
+def test_missing_or_invalid_kid_is_rejected(alice: Attacker) -> None:
     foreign = OKPKey.generate_key("Ed25519")
     for kid in (None, "", "unknown", 1, ["x"], {"a": 1}):
         token = alice.with_header(kid=kid)
         assert_rejected(alice, token, alice.forged(header=header_of(token), key=foreign))
 
 
-def test_jo_010_jku_is_rejected_and_never_fetched(alice: Attacker) -> None:
+def test_jku_is_rejected_and_never_fetched(alice: Attacker) -> None:
     foreign = OKPKey.generate_key("Ed25519")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/jwks.json"
@@ -143,7 +143,7 @@ def test_jo_010_jku_is_rejected_and_never_fetched(alice: Attacker) -> None:
             listener.accept()
 
 
-def test_jo_011_embedded_jwk_is_rejected(alice: Attacker) -> None:
+def test_embedded_jwk_is_rejected(alice: Attacker) -> None:
     foreign = OKPKey.generate_key("Ed25519")
     for jwk in (foreign.as_dict(private=False), foreign.as_dict(private=True)):
         header = {**header_of(alice.token), "jwk": jwk}
@@ -152,7 +152,7 @@ def test_jo_011_embedded_jwk_is_rejected(alice: Attacker) -> None:
         assert_rejected(alice, alice.forged(header=header, key=foreign))
 
 
-def test_jo_012_embedded_certificates_are_rejected(alice: Attacker) -> None:
+def test_embedded_certificates_are_rejected(alice: Attacker) -> None:
     foreign = OKPKey.generate_key("Ed25519")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/chain.pem"
@@ -176,11 +176,11 @@ def test_jo_012_embedded_certificates_are_rejected(alice: Attacker) -> None:
         {"crit": ["alg"]},
     ],
 )
-def test_jo_013_crit_header_is_rejected(alice: Attacker, member: dict[str, object]) -> None:
+def test_crit_header_is_rejected(alice: Attacker, member: dict[str, object]) -> None:
     assert_rejected(alice, alice.with_header(**member))
 
 
-def test_jo_014_compressed_or_encrypted_token_is_rejected(alice: Attacker) -> None:
+def test_compressed_or_encrypted_token_is_rejected(alice: Attacker) -> None:
     assert_rejected(alice, alice.with_header(zip="DEF"))
     bomb = zlib.compress(bytes(3_000_000))
     header = encode(json.dumps({"alg": "dir", "enc": "A256GCM", "zip": "DEF"}).encode())
@@ -194,7 +194,7 @@ def test_jo_014_compressed_or_encrypted_token_is_rejected(alice: Attacker) -> No
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_015_huge_or_deeply_nested_token_is_rejected(alice: Attacker) -> None:
+def test_huge_or_deeply_nested_token_is_rejected(alice: Attacker) -> None:
     head, body, _ = alice.token.split(".")
     for size in (1_000_000, 100_000):
         text = (

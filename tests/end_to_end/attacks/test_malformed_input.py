@@ -56,7 +56,7 @@ ANSWERS = {200, 400, 401, 413, 429}
 
 @pytest.mark.parametrize("path", ["token", "device_authorization", "revoke", "introspect"])
 def test_fuzzed_forms_never_cause_a_server_error(alice: Attacker, path: str) -> None:
-    """Fuzz JO-015, JO-052, JO-059 and JO-090 with a fixed seed."""
+    """Combine odd parameters, credentials and content types, with a fixed seed."""
     chance = random.Random(path)
     for number in range(120):
         if number % 10 == 0:

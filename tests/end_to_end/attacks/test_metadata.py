@@ -1,4 +1,4 @@
-"""Attacks on the authorization server metadata and key set (JO-102 to JO-105)."""
+"""Attacks on the authorization server metadata and key set."""
 
 from __future__ import annotations
 
@@ -38,9 +38,7 @@ def get_metadata(who: Attacker) -> dict[str, Any]:
     ],
 )
 @pytest.mark.usefixtures("real_server")
-def test_jo_102_forged_host_does_not_appear_in_metadata(
-    alice: Attacker, fields: dict[str, str]
-) -> None:
+def test_forged_host_does_not_appear_in_metadata(alice: Attacker, fields: dict[str, str]) -> None:
     issuer = alice.target_server.issuer
     for target in (METADATA, KEYS):
         response = alice.client.send("GET", target, fields)
@@ -67,7 +65,7 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
     assert b"evil" not in got
 
 
-def test_jo_103_key_set_contains_only_public_keys(alice: Attacker) -> None:
+def test_key_set_contains_only_public_keys(alice: Attacker) -> None:
     keys = alice.client.get(KEYS).json["keys"]
     assert len({key["kid"] for key in keys}) == len(keys) == 1
     for key in keys:
@@ -89,7 +87,7 @@ def wait_until_rejected(who: Attacker) -> None:
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
+def test_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     """The new key is published before it signs, and the old key verifies until it expires.
 
     A key can also be retired immediately. The test simulates time by editing the key rows.
@@ -116,12 +114,12 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     )
     wait_until_rejected(newer)
     assert not published & kids(alice)
-    # A worker that never knew the expired key pauses its key reloads for 0.1 s (JO-008).
+    # A worker that never knew the expired key pauses its key reloads for 0.1 s.
     newest = alice.signed_in()
     wait_until(lambda: newest.stats().status_code == 200, "the replacement key to be accepted")
 
 
-def test_jo_105_metadata_matches_what_the_server_supports(acme: TargetTenant) -> None:
+def test_metadata_matches_what_the_server_supports(acme: TargetTenant) -> None:
     """Exercise each advertised grant, method, algorithm and endpoint."""
     one = acme.agent("agent:a:read")
     advertised = get_metadata(one)

@@ -1,4 +1,4 @@
-"""Attacks on refresh tokens (JO-065 to JO-073)."""
+"""Attacks on refresh tokens."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def is_dead(bob: Attacker, *tokens: str) -> bool:
     return all(bob.stats(token).is_invalid_token for token in tokens for _ in range(4))
 
 
-def test_jo_065_refresh_rotates_the_token(bob: Attacker) -> None:
+def test_refresh_rotates_the_token(bob: Attacker) -> None:
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"])
     assert second.status_code == 200
@@ -62,7 +62,7 @@ def test_jo_065_refresh_rotates_the_token(bob: Attacker) -> None:
 
 
 @pytest.mark.parametrize("reused", [0, 1])
-def test_jo_066_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: int) -> None:
+def test_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: int) -> None:
     made = [log_in(bob)]
     for _ in range(2):
         made.append(refresh(bob, made[-1]["refresh_token"]).json)
@@ -87,9 +87,7 @@ def pool() -> Iterator[ThreadPoolExecutor]:
         yield made
 
 
-def test_jo_067_concurrent_refreshes_get_the_same_token(
-    bob: Attacker, pool: ThreadPoolExecutor
-) -> None:
+def test_concurrent_refreshes_get_the_same_token(bob: Attacker, pool: ThreadPoolExecutor) -> None:
     """The most recently spent token has a grace period of ten seconds."""
     token = log_in(bob)["refresh_token"]
     for _ in range(ROUNDS):
@@ -103,7 +101,7 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
     assert len(bob.target_server.run(lambda s: s.execute(living.where(*mine)).all())) == 1
 
 
-def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: TargetTenant) -> None:
+def test_token_of_another_client_is_rejected(bob: Attacker, acme: TargetTenant) -> None:
     eve = acme.agent()
     token = log_in(bob)["refresh_token"]
     assert refresh(bob, token, eve.id).error == "400 invalid_grant"
@@ -116,7 +114,7 @@ def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: TargetT
     assert bob.client.form("/oauth/token", eve.basic, **form).error == "400 invalid_grant"
 
 
-def test_jo_069_refresh_cannot_add_scopes(bob: Attacker) -> None:
+def test_refresh_cannot_add_scopes(bob: Attacker) -> None:
     token = log_in(bob, scope="agent:a:read")["refresh_token"]
     for scope in (
         *("agent:a:read agent:a:claim", "agent:a:publish", "agent:*:read", "agent:b:read"),
@@ -126,7 +124,7 @@ def test_jo_069_refresh_cannot_add_scopes(bob: Attacker) -> None:
     assert refresh(bob, token).json["scope"] == "agent:a:read"
 
 
-def test_jo_070_narrowed_scope_can_be_restored(bob: Attacker) -> None:
+def test_narrowed_scope_can_be_restored(bob: Attacker) -> None:
     token = log_in(bob, scope="agent:a:claim agent:a:read")["refresh_token"]
     narrow = refresh(bob, token, scope="agent:a:read").json
     assert narrow["scope"] == "agent:a:read"
@@ -137,7 +135,7 @@ def test_jo_070_narrowed_scope_can_be_restored(bob: Attacker) -> None:
     assert refresh(bob, narrow["refresh_token"]).json["scope"] == "agent:a:claim agent:a:read"
 
 
-def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
+def test_expired_login_cannot_refresh(bob: Attacker) -> None:
     token = refresh(bob, log_in(bob)["refresh_token"]).json["refresh_token"]
     now = bob.target_server.run(database_now)
     change_login(bob, expires_at=now - timedelta(seconds=1))
@@ -147,7 +145,7 @@ def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
     assert refresh(bob, token).status_code == 200
 
 
-def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
+def test_disabled_agent_cannot_refresh(bob: Attacker) -> None:
     token = log_in(bob)["refresh_token"]
     own = update(Client).where(Client.principal_id == bob.raw)
     bob.target_server.change(own.values(status="disabled"))
@@ -157,7 +155,7 @@ def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
     assert refresh(bob, token).status_code == 200
 
 
-def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: TargetTenant) -> None:
+def test_database_dump_contains_no_secrets(bob: Attacker, acme: TargetTenant) -> None:
     begun = begin(bob)
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json

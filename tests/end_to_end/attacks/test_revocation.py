@@ -1,4 +1,4 @@
-"""Attacks on token revocation and introspection (JO-093 to JO-101)."""
+"""Attacks on token revocation and introspection."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def wait_until_rejected(who: Attacker, *tokens: str) -> None:
     )
 
 
-def test_jo_093_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
+def test_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
     for token in ("garbage", "rstr_" + "A" * 43, "a.b.c", "\x00", "\u00e9", alice.token + "x"):
         response = revoke(alice, token)
         assert (response.status_code, response.json) == (200, {})
@@ -44,9 +44,7 @@ def test_jo_093_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
     assert alice.stats().status_code == 200
 
 
-def test_jo_094_revoking_another_clients_token_has_no_effect(
-    alice: Attacker, bob: Attacker
-) -> None:
+def test_revoking_another_clients_token_has_no_effect(alice: Attacker, bob: Attacker) -> None:
     stranger = bob.target_server.tenant().agent()
     login = log_in(bob)
     for token in (alice.token, login["access_token"], login["refresh_token"]):
@@ -66,7 +64,7 @@ def test_jo_094_revoking_another_clients_token_has_no_effect(
     assert refresh(bob, login["refresh_token"]).status_code == 200
 
 
-def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
+def test_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
     """Earlier and later refresh tokens and the access tokens all stop working."""
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json
@@ -81,7 +79,7 @@ def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
     assert len(bob.target_server.audited("token.revoke", bob.id)) == 1
 
 
-def test_jo_096_revocation_requires_authentication(alice: Attacker, bob: Attacker) -> None:
+def test_revocation_requires_authentication(alice: Attacker, bob: Attacker) -> None:
     login = log_in(bob)
     for fields in ({}, bearer(alice.token), basic(alice.id, "wrong")):
         for token in (alice.token, login["refresh_token"]):
@@ -93,7 +91,7 @@ def test_jo_096_revocation_requires_authentication(alice: Attacker, bob: Attacke
 
 
 @pytest.mark.parametrize("hint", ["access_token", "refresh_token", "", "nonsense", "\u00e9"])
-def test_jo_097_wrong_token_type_hint_is_ignored(alice: Attacker, bob: Attacker, hint: str) -> None:
+def test_wrong_token_type_hint_is_ignored(alice: Attacker, bob: Attacker, hint: str) -> None:
     login = log_in(bob)
     assert revoke(bob, login["refresh_token"], token_type_hint=hint).status_code == 200
     assert refresh(bob, login["refresh_token"]).error == "400 invalid_grant"
@@ -101,7 +99,7 @@ def test_jo_097_wrong_token_type_hint_is_ignored(alice: Attacker, bob: Attacker,
     wait_until_rejected(alice, alice.token)
 
 
-def test_jo_098_introspection_requires_authentication(alice: Attacker, bob: Attacker) -> None:
+def test_introspection_requires_authentication(alice: Attacker, bob: Attacker) -> None:
     """Public clients cannot authenticate, so they cannot introspect."""
     token = log_in(bob)["access_token"]
     for fields in ({}, bearer(token), bearer(alice.token), basic(bob.id, "wrong")):
@@ -112,9 +110,7 @@ def test_jo_098_introspection_requires_authentication(alice: Attacker, bob: Atta
         assert response.error == "401 invalid_client"
 
 
-def test_jo_099_introspection_hides_tokens_of_other_clients(
-    alice: Attacker, acme: TargetTenant
-) -> None:
+def test_introspection_hides_tokens_of_other_clients(alice: Attacker, acme: TargetTenant) -> None:
     strangers = [
         alice.target_server.tenant().agent(),
         alice.target_server.tenant().service("tenant:audit:read"),
@@ -141,7 +137,7 @@ def test_jo_099_introspection_hides_tokens_of_other_clients(
     assert own["exp"] - own["iat"] == 600
 
 
-def test_jo_100_inactive_tokens_get_identical_responses(
+def test_inactive_tokens_get_identical_responses(
     alice: Attacker, acme: TargetTenant, bob: Attacker
 ) -> None:
     now = alice.target_server.now()
@@ -172,7 +168,7 @@ def test_jo_100_inactive_tokens_get_identical_responses(
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_jo_101_methods_other_than_post_return_405(
+def test_methods_other_than_post_return_405(
     alice: Attacker, method: str, real_server: LiveServer
 ) -> None:
     for name in ("introspect", "revoke", "device_authorization"):

@@ -1,4 +1,4 @@
-"""Attacks on scopes and on how bearer tokens are sent (JO-033 to JO-042)."""
+"""Attacks on scopes and on how bearer tokens are sent."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.serving import LiveServer
 from tests.support.world import unknown_id
 
 
-def test_jo_033_missing_scope_returns_403(acme: TargetTenant) -> None:
+def test_missing_scope_returns_403(acme: TargetTenant) -> None:
     """The response does not depend on whether the resource exists."""
     alice = acme.agent("agent:a:read", "agent:a:claim").signed_in("agent:a:read")
     there = acme.agent()
@@ -53,14 +53,14 @@ def test_jo_033_missing_scope_returns_403(acme: TargetTenant) -> None:
         "tenant:events:publish",
     ],
 )
-def test_jo_034_similar_scopes_do_not_match(alice: Attacker, scope: str) -> None:
+def test_similar_scopes_do_not_match(alice: Attacker, scope: str) -> None:
     """The token has a valid signature, and the agent has the correct grant."""
     forged = replace(alice, token=alice.with_claims(scope=scope))
     assert forged.stats().problem == forged.try_publish(alice).problem == "403 insufficient-scope"
     assert alice.stats().status_code == 200
 
 
-def test_jo_035_scope_of_another_project_returns_403(acme: TargetTenant) -> None:
+def test_scope_of_another_project_returns_403(acme: TargetTenant) -> None:
     """The response does not depend on whether the project exists."""
     alice = acme.agent("agent:b:read", "agent:b:publish").signed_in("agent:b:read agent:b:publish")
     responses = [alice.try_publish(alice, project=slug) for slug in ("a", "nowhere")]
@@ -76,11 +76,11 @@ def test_jo_035_scope_of_another_project_returns_403(acme: TargetTenant) -> None
 
 
 @pytest.mark.parametrize("scope", [["agent:a:read"], {"agent:a:read": 1}, 1, "", None])
-def test_jo_036_scope_of_wrong_type_is_rejected(alice: Attacker, scope: object) -> None:
+def test_scope_of_wrong_type_is_rejected(alice: Attacker, scope: object) -> None:
     assert alice.stats(alice.with_claims(scope=scope)).is_invalid_token
 
 
-def test_jo_037_no_scope_implies_another(acme: TargetTenant) -> None:
+def test_no_scope_implies_another(acme: TargetTenant) -> None:
     every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
     alice = acme.agent(*every)
     for scope in every:
@@ -92,16 +92,14 @@ def test_jo_037_no_scope_implies_another(acme: TargetTenant) -> None:
         assert (published.status_code == 201) is (scope == "agent:a:publish")
 
 
-def test_jo_038_missing_credentials_return_401(alice: Attacker) -> None:
+def test_missing_credentials_return_401(alice: Attacker) -> None:
     for fields in ({}, *({"Authorization": value} for value in ("", "Basic YTpi", "Nothing x"))):
         response = alice.client.get(alice.address("A/inbox/stats"), headers=fields)
         assert response.problem == "401 unauthenticated"
         assert response.headers["WWW-Authenticate"] == 'Bearer realm="restante"'
 
 
-def test_jo_039_token_in_query_is_ignored_and_not_logged(
-    alice: Attacker, real_server: LiveServer
-) -> None:
+def test_token_in_query_is_ignored_and_not_logged(alice: Attacker, real_server: LiveServer) -> None:
     path = f"A/inbox/stats?access_token={alice.token}"
     response = alice.client.get(alice.address(path), headers={})
     assert response.problem == "401 unauthenticated"
@@ -112,7 +110,7 @@ def test_jo_039_token_in_query_is_ignored_and_not_logged(
     assert alice.token not in real_server.log.read_text()
 
 
-def test_jo_040_token_sent_in_two_ways_returns_400(alice: Attacker) -> None:
+def test_token_sent_in_two_ways_returns_400(alice: Attacker) -> None:
     form = urlencode({"access_token": alice.token}).encode()
     fields = [*bearer(alice.token).items(), ("Content-Type", FORM)]
     response = alice.client.send("POST", alice.address("A/inbox/claim"), fields, form)
@@ -122,9 +120,7 @@ def test_jo_040_token_sent_in_two_ways_returns_400(alice: Attacker) -> None:
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_041_duplicate_authorization_header_returns_400(
-    alice: Attacker, acme: TargetTenant
-) -> None:
+def test_duplicate_authorization_header_returns_400(alice: Attacker, acme: TargetTenant) -> None:
     other = acme.agent().signed_in()
     for pair in (
         (alice.token, other.token),
@@ -139,7 +135,7 @@ def test_jo_041_duplicate_authorization_header_returns_400(
         assert alice.client.get(alice.address("A/inbox/stats"), headers=fields).status_code == 400
 
 
-def test_jo_042_bearer_scheme_is_case_insensitive(alice: Attacker) -> None:
+def test_bearer_scheme_is_case_insensitive(alice: Attacker) -> None:
     for name, scheme in (
         ("authorization", "bEaReR"),
         ("AUTHORIZATION", "BEARER"),

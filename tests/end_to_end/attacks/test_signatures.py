@@ -1,4 +1,4 @@
-"""Attacks on signed requests (JO-106 to JO-116). The test vectors cover more cases."""
+"""Attacks on signed requests. The test vectors cover more cases."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def status_of(dora: SigningCaller) -> str:
     return str(dora.call("GET", "A/inbox").json["events"][0]["status"])
 
 
-def test_jo_106_signature_for_another_url_is_rejected(dora: SigningCaller) -> None:
+def test_signature_for_another_url_is_rejected(dora: SigningCaller) -> None:
     event, body = claimed(dora), b'{"claim_generation": 1}'
     release, ack = (f"A/inbox/{event}/{verb}" for verb in ("release", "ack"))
     fields = dora.fields("POST", release, body)
@@ -66,7 +66,7 @@ def test_jo_106_signature_for_another_url_is_rejected(dora: SigningCaller) -> No
     assert dora.send("POST", release, body, fields).json["status"] == "pending"
 
 
-def test_jo_107_tampered_body_is_rejected(dora: SigningCaller) -> None:
+def test_tampered_body_is_rejected(dora: SigningCaller) -> None:
     for body in (b'{"limit": 2}', b"{}", b"", CLAIM + b" "):
         response = dora.send(
             "POST", "A/inbox/claim", body, dora.fields("POST", "A/inbox/claim", CLAIM)
@@ -81,7 +81,7 @@ def test_jo_107_tampered_body_is_rejected(dora: SigningCaller) -> None:
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_108_duplicate_signature_headers_are_rejected(dora: SigningCaller) -> None:
+def test_duplicate_signature_headers_are_rejected(dora: SigningCaller) -> None:
     signed_headers = dora.fields("POST", "A/inbox/claim", CLAIM)
     for name, value in (
         ("Content-Digest", signed_headers["Content-Digest"]),
@@ -109,7 +109,7 @@ def test_jo_108_duplicate_signature_headers_are_rejected(dora: SigningCaller) ->
     assert status_of(dora) == "pending"
 
 
-def test_jo_109_replayed_nonce_is_rejected(dora: SigningCaller, real_server: LiveServer) -> None:
+def test_replayed_nonce_is_rejected(dora: SigningCaller, real_server: LiveServer) -> None:
     """Only one of many concurrent copies takes effect, and nonces survive a restart."""
     fields = dora.fields("POST", "A/inbox/claim", CLAIM)
     with ThreadPoolExecutor(COPIES) as pool:
@@ -139,7 +139,7 @@ def test_jo_109_replayed_nonce_is_rejected(dora: SigningCaller, real_server: Liv
         assert dora.send("POST", "A/inbox/claim", CLAIM, fields).problem == replayed
 
 
-def test_jo_110_expired_signature_is_rejected(dora: SigningCaller) -> None:
+def test_expired_signature_is_rejected(dora: SigningCaller) -> None:
     now = int(time.time())
     for created, length in ((now - 61, 60), (now - 400, 300), (now - 301, 300), (now - 10_000, 60)):
         response = dora.call("GET", STATS, created=created, length=length)
@@ -147,7 +147,7 @@ def test_jo_110_expired_signature_is_rejected(dora: SigningCaller) -> None:
     assert dora.call("GET", STATS, length=300).status_code == 200
 
 
-def test_jo_111_long_validity_window_is_rejected(dora: SigningCaller) -> None:
+def test_long_validity_window_is_rejected(dora: SigningCaller) -> None:
     for length in (301, 3600, 10**9):
         response = dora.call("GET", STATS, length=length)
         assert response.problem == "401 signature-window-too-long"
@@ -156,7 +156,7 @@ def test_jo_111_long_validity_window_is_rejected(dora: SigningCaller) -> None:
     assert dora.call("GET", STATS, length=300).status_code == 200
 
 
-def test_jo_112_missing_component_is_rejected(dora: SigningCaller) -> None:
+def test_missing_component_is_rejected(dora: SigningCaller) -> None:
     for missing in (*COMPONENTS, None):
         components = tuple(c for c in COMPONENTS if c != missing) if missing else ()
         for method, path, body in (("POST", "A/inbox/claim", CLAIM), ("GET", STATS, b"")):
@@ -173,7 +173,7 @@ def test_jo_112_missing_component_is_rejected(dora: SigningCaller) -> None:
     assert status_of(dora) == "pending"
 
 
-def test_jo_113_unsigned_query_is_rejected(dora: SigningCaller) -> None:
+def test_unsigned_query_is_rejected(dora: SigningCaller) -> None:
     for path in ("A/inbox/claim?force=true", "A/inbox/claim?"):
         response = dora.call("POST", path, CLAIM, components=COMPONENTS)
         assert response.problem == "401 signature-component-missing"
@@ -182,7 +182,7 @@ def test_jo_113_unsigned_query_is_rejected(dora: SigningCaller) -> None:
     assert dora.send("GET", "A/inbox?limit=1", b"", signed).status_code == 200
 
 
-def test_jo_114_key_of_another_client_is_rejected(dora: SigningCaller) -> None:
+def test_key_of_another_client_is_rejected(dora: SigningCaller) -> None:
     """Foreign and unknown keys get the same response."""
     target_server = dora.caller.target_server
     foreign = add_signing_key(target_server.tenant().agent(*SCOPES).signed_in())
@@ -203,7 +203,7 @@ def test_jo_114_key_of_another_client_is_rejected(dora: SigningCaller) -> None:
     assert there.problem == nowhere.problem == "404 not-found"
 
 
-def test_jo_115_mismatched_algorithm_is_rejected(dora: SigningCaller) -> None:
+def test_mismatched_algorithm_is_rejected(dora: SigningCaller) -> None:
     for alg in ("ed25519", "none", "rsa-v1_5-sha256", "hmac-sha512", ""):
         response = dora.call("GET", STATS, more=f';alg="{alg}"')
         assert response.problem == "401 signature-alg-mismatch"
@@ -223,7 +223,7 @@ def test_jo_115_mismatched_algorithm_is_rejected(dora: SigningCaller) -> None:
     assert mine.send("GET", STATS, b"", fields).problem == "401 signature-invalid"
 
 
-def test_jo_116_clock_skew_is_limited_to_30_seconds(dora: SigningCaller) -> None:
+def test_clock_skew_is_limited_to_30_seconds(dora: SigningCaller) -> None:
     """Timestamps are whole seconds, so the test leaves a margin around the limit."""
     assert dora.call("GET", STATS, created=int(time.time()) + 29).status_code == 200
     response = dora.call("GET", STATS, created=math.ceil(time.time()) + 36)

@@ -1,4 +1,4 @@
-"""Attacks on request signing keys (JO-117 to JO-120)."""
+"""Attacks on request signing keys."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.signing_caller import SigningCaller, add_signing_key
 from tests.support.vectors import rfc9421 as vectors
 
 
-def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
+def test_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
     tenant = alice.target_server.tenant()
     one, other = (add_signing_key(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
     mixed = SigningCaller(one.caller, other.signer.key_id, other.signer.key)
@@ -30,7 +30,7 @@ def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) ->
     assert one.call("GET", "A/inbox/stats").status_code == 200
 
 
-def test_jo_118_missing_required_signature_is_rejected(alice: Attacker) -> None:
+def test_missing_required_signature_is_rejected(alice: Attacker) -> None:
     who = (
         alice.target_server.tenant(require_signatures=True)
         .agent(*SCOPES)
@@ -86,7 +86,7 @@ APPENDIX_B = (
 )
 
 
-def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> None:
+def test_published_test_keys_cannot_be_registered(alice: Attacker) -> None:
     keys = [*APPENDIX_B, *published()]
     assert len(keys) > 4
     for jwk in keys:
@@ -138,7 +138,7 @@ WEAK = weak()
 
 
 @pytest.mark.parametrize("what", WEAK)
-def test_jo_120_weak_or_malformed_keys_are_rejected(
+def test_weak_or_malformed_keys_are_rejected(
     alice: Attacker, what: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Rejected keys are not stored, and private keys are never echoed."""

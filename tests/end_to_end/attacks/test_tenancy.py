@@ -1,4 +1,4 @@
-"""Attacks on tenant isolation and on revoked access (JO-043 to JO-051)."""
+"""Attacks on tenant isolation and on revoked access."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def bob(acme: TargetTenant) -> Attacker:
     return acme.agent(*ALL).signed_in(SCOPES)
 
 
-def test_jo_043_inbox_of_another_tenant_looks_nonexistent(alice: Attacker, rival: Attacker) -> None:
+def test_inbox_of_another_tenant_looks_nonexistent(alice: Attacker, rival: Attacker) -> None:
     event = rival.call("GET", "A/inbox").json["events"][0]["event_id"]
     absent = unknown_id("agt")
     calls: list[tuple[str, str, Any]] = [
@@ -73,7 +73,7 @@ def test_jo_043_inbox_of_another_tenant_looks_nonexistent(alice: Attacker, rival
     assert (stats["pending"], stats["claimed"], stats["head"]) == (1, 0, 1)
 
 
-def test_jo_044_event_of_another_inbox_returns_404(alice: Attacker, rival: Attacker) -> None:
+def test_event_of_another_inbox_returns_404(alice: Attacker, rival: Attacker) -> None:
     (event,) = rival.post("A/inbox/claim", {}).json["events"]
     body = {"claim_generation": 1}
     for verb, more in (("ack", {}), ("release", {}), ("reject", {"reason": "x"}), ("renew", {})):
@@ -88,7 +88,7 @@ def test_jo_044_event_of_another_inbox_returns_404(alice: Attacker, rival: Attac
     assert rival.post(path, body).json["status"] == "completed"
 
 
-def test_jo_045_foreign_ids_in_a_body_look_nonexistent(bob: Attacker, rival: Attacker) -> None:
+def test_foreign_ids_in_a_body_look_nonexistent(bob: Attacker, rival: Attacker) -> None:
     absent = unknown_id("agt")
     for member in ("recipients", "reply_to"):
         responses = []
@@ -109,9 +109,7 @@ def test_jo_045_foreign_ids_in_a_body_look_nonexistent(bob: Attacker, rival: Att
     assert rival.stats().json["pending"] == 1
 
 
-def test_jo_046_lease_of_another_holder_cannot_be_settled(
-    bob: Attacker, acme: TargetTenant
-) -> None:
+def test_lease_of_another_holder_cannot_be_settled(bob: Attacker, acme: TargetTenant) -> None:
     """The generation separates an agent's own processes. The URL separates agents."""
     assert bob.try_publish(bob).status_code == 201
     (first,) = bob.post("A/inbox/claim", {"consumer": "one"}).json["events"]
@@ -131,9 +129,7 @@ def test_jo_046_lease_of_another_holder_cannot_be_settled(
     assert done.json["status"] == "completed"
 
 
-def test_jo_047_idempotency_keys_are_not_shared_between_tenants(
-    bob: Attacker, rival: Attacker
-) -> None:
+def test_idempotency_keys_are_not_shared_between_tenants(bob: Attacker, rival: Attacker) -> None:
     key = {"Idempotency-Key": unknown_id("k")}
     created = []
     for one in (rival, bob):
@@ -145,7 +141,7 @@ def test_jo_047_idempotency_keys_are_not_shared_between_tenants(
     assert created[0] != created[1]
 
 
-def test_jo_048_page_token_of_another_tenant_is_rejected(bob: Attacker, rival: Attacker) -> None:
+def test_page_token_of_another_tenant_is_rejected(bob: Attacker, rival: Attacker) -> None:
     tokens = []
     for one in (rival, bob):
         for _ in range(3):
@@ -168,9 +164,7 @@ def status_of(target_server: Any, who: Attacker, status: str) -> None:
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_049_disabled_agent_loses_access_on_every_worker(
-    alice: Attacker, acme: TargetTenant
-) -> None:
+def test_disabled_agent_loses_access_on_every_worker(alice: Attacker, acme: TargetTenant) -> None:
     service = acme.service("tenant:agents:read").signed_in()
     assert alice.stats().status_code == 200
     status_of(alice.target_server, alice, "disabled")
@@ -191,7 +185,7 @@ def test_jo_049_disabled_agent_loses_access_on_every_worker(
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_050_revoked_access_token_is_rejected(alice: Attacker) -> None:
+def test_revoked_access_token_is_rejected(alice: Attacker) -> None:
     other = alice.signed_in()
     given_back = alice.client.form("/oauth/revoke", alice.basic, token=alice.token)
     assert given_back.status_code == 200
@@ -204,7 +198,7 @@ def test_jo_050_revoked_access_token_is_rejected(alice: Attacker) -> None:
     assert (entry.actor_kind, entry.actor_id, entry.outcome) == ("agent", alice.id, "done")
 
 
-def test_jo_051_agent_cannot_impersonate_a_member(acme: TargetTenant, alice: Attacker) -> None:
+def test_agent_cannot_impersonate_a_member(acme: TargetTenant, alice: Attacker) -> None:
     """IDs have a type prefix, so agent and member IDs never collide."""
     target_server = alice.target_server
     tenant_admin = target_server.run(

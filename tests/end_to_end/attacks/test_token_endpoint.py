@@ -1,4 +1,4 @@
-"""Attacks on POST /oauth/token (JO-052 to JO-064)."""
+"""Attacks on POST /oauth/token."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def body(alice: Attacker, content: str, **fields: str) -> AttackResponse:
     return alice.client.send("POST", TOKEN, given, content.encode())
 
 
-def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: LiveServer) -> None:
+def test_secret_in_query_is_rejected(alice: Attacker, real_server: LiveServer) -> None:
     query = urlencode({"client_id": alice.id, "client_secret": alice.secret})
     response = alice.client.form(f"{TOKEN}?{query}", **PLAIN)
     assert response.error == "400 invalid_request"
@@ -45,7 +45,7 @@ def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: LiveSe
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_jo_053_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
+def test_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
     target = f"{TOKEN}?grant_type=client_credentials"
     response = alice.client.send(method, target, alice.basic)
     assert (response.status_code, response.headers["Allow"]) == (405, "POST")
@@ -53,9 +53,7 @@ def test_jo_053_methods_other_than_post_return_405(alice: Attacker, method: str)
 
 
 @pytest.mark.usefixtures("real_server")
-def test_jo_054_two_authentication_methods_are_rejected(
-    alice: Attacker, acme: TargetTenant
-) -> None:
+def test_two_authentication_methods_are_rejected(alice: Attacker, acme: TargetTenant) -> None:
     eve = acme.agent()
     for form in (
         {"client_secret": alice.secret},
@@ -72,7 +70,7 @@ def test_jo_054_two_authentication_methods_are_rejected(
         assert alice.client.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
 
 
-def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -> None:
+def test_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -> None:
     responses = [
         alice.client.form(TOKEN, basic(*credentials), **PLAIN)
         for credentials in (
@@ -88,7 +86,7 @@ def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -
     assert all(a.headers["WWW-Authenticate"].startswith("Basic realm=") for a in responses)
 
 
-def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
+def test_secret_guessing_is_rate_limited(alice: Attacker) -> None:
     """Guesses are limited per address and audited. The right secret still works."""
     assert (
         alice.client.form(TOKEN, client_id="x", **PLAIN).status_code == 401
@@ -112,7 +110,7 @@ def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
     assert alice.client.form(TOKEN, wrong, **PLAIN).status_code == 401
 
 
-def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
+def test_repeated_parameter_is_rejected(alice: Attacker) -> None:
     for content in (
         "grant_type=client_credentials&grant_type=refresh_token",
         "grant_type=client_credentials&grant_type=client_credentials",
@@ -126,7 +124,7 @@ def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
     "grant",
     ["password", "implicit", "refresh", "\x00\xe9", "Client_Credentials", '\u00e9\n"', "x" * 99],
 )
-def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> None:
+def test_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> None:
     form = {"username": "x", "password": "y", "code": "z"}
     assert (
         alice.request_token(**{**form, "grant_type": grant}).error == "400 unsupported_grant_type"
@@ -137,7 +135,7 @@ def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> No
     assert grant not in metadata["grant_types_supported"]
 
 
-def test_jo_059_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
+def test_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
     for kind, content in (
         ("application/json", b'{"grant_type": "client_credentials"}'),
         (
@@ -152,13 +150,13 @@ def test_jo_059_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
         assert response.error == "400 invalid_request", kind
 
 
-def test_jo_060_public_client_cannot_use_client_credentials(alice: Attacker) -> None:
+def test_public_client_cannot_use_client_credentials(alice: Attacker) -> None:
     for named in (alice.id, "restante-agent", unknown_id("agt"), ""):
         response = alice.client.form(TOKEN, client_id=named, **PLAIN)
         assert response.error == "401 invalid_client"
 
 
-def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
+def test_ungranted_scope_is_rejected(alice: Attacker) -> None:
     for scope in (
         *("agent:a:read agent:a:admin", "agent:a:read agent:a:publish", "agent:b:read"),
         *("agent:*:read", "agent:a:*", "tenant:events:publish", "agent:a:read  agent:a:claim"),
@@ -169,7 +167,7 @@ def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
         assert "access_token" not in response.json
 
 
-def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> None:
+def test_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> None:
     """A grant for all projects covers only the client's own tenant."""
     alice.target_server.tenant("theirs")
     greedy = alice.tenant.agent("agent:*:read")
@@ -181,14 +179,14 @@ def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> 
     assert foreign.data == nobody.data
 
 
-def test_jo_063_default_scope_is_granted_read_and_claim(acme: TargetTenant) -> None:
+def test_default_scope_is_granted_read_and_claim(acme: TargetTenant) -> None:
     every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
     response = acme.agent(*every, "agent:b:read").request_token()
     assert response.json["scope"] == "agent:a:claim agent:a:read agent:b:read"
     assert acme.agent("agent:a:publish").request_token().error == "400 invalid_scope"
 
 
-def test_jo_064_response_has_expected_headers_and_fields(alice: Attacker) -> None:
+def test_response_has_expected_headers_and_fields(alice: Attacker) -> None:
     good = alice.request_token()
     assert good.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
     bad = [

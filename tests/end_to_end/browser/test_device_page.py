@@ -91,7 +91,7 @@ def test_device_can_be_approved_on_phone_without_javascript(served: LiveServer, 
     assert_fits_screen(page)
 
 
-def test_wu_025_back_after_sign_out_shows_no_private_data(served: LiveServer, page: Page) -> None:
+def test_back_after_sign_out_shows_no_private_data(served: LiveServer, page: Page) -> None:
     link = served.command.json(
         "member",
         "invite",
