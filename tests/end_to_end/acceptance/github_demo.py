@@ -16,7 +16,7 @@ from tests.end_to_end.acceptance.github_bodies import Body
 from tests.end_to_end.acceptance.github_sender import GitHubSender
 from tests.end_to_end.acceptance.kill_schedule import KillSchedule
 from tests.end_to_end.acceptance.offline_agent import OfflineAgent
-from tests.end_to_end.acceptance.system import SystemUnderTest
+from tests.end_to_end.acceptance.system import KillableServers
 from tests.support.factories import enroll_tenant
 from tests.support.waiting import wait_until
 from tests.support.world import verbs
@@ -33,7 +33,7 @@ KILLS = {"agent": 8, "web worker": 4, "database": 1}
 class RealInput:
     """One run. `sent`: what was published, by event id."""
 
-    system: SystemUnderTest
+    system: KillableServers
     bodies: Sequence[Body]
     say: Callable[[str], None]
     agents: list[OfflineAgent] = field(default_factory=list)
@@ -165,7 +165,7 @@ class RealInput:
 
 
 def deliver(
-    system: SystemUnderTest,
+    system: KillableServers,
     bodies: Sequence[Body],
     *,
     seed: int,

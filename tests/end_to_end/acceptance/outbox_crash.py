@@ -29,7 +29,7 @@ from tests.end_to_end.acceptance.outbox_writers import (
     read_purchases,
     record_purchase,
 )
-from tests.end_to_end.acceptance.system import SystemUnderTest
+from tests.end_to_end.acceptance.system import KillableServers
 from tests.support.factories import enroll_tenant
 from tests.support.processes import Process
 from tests.support.serving import environment
@@ -71,7 +71,7 @@ SHORT = Load(
 class OutboxCrash:
     """One run: concurrent writers in this process, and two relay processes."""
 
-    def __init__(self, system: SystemUnderTest, database_url: str, stack: ExitStack) -> None:
+    def __init__(self, system: KillableServers, database_url: str, stack: ExitStack) -> None:
         self.system, self.database_url = system, database_url
         self.tenant = enroll_tenant(system.served.database, PROJECT)
         self.agent = self.tenant.agent(*verbs(PROJECT, "read", "claim"))
@@ -242,7 +242,7 @@ class OutboxCrash:
 
 
 def run_outbox_crash(
-    system: SystemUnderTest, database_url: str, load: Load, *, seed: int, say: Callable[[str], None]
+    system: KillableServers, database_url: str, load: Load, *, seed: int, say: Callable[[str], None]
 ) -> str:
     """Run the scenario on an empty application database, check it, and return a summary."""
     start = time.monotonic()

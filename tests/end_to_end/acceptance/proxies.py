@@ -30,7 +30,7 @@ def replaced(text: str, *pairs: tuple[str, str]) -> str:
     return text
 
 
-class Proxy(ABC):
+class ReverseProxy(ABC):
     """A running proxy that serves `url` and forwards to `upstream`."""
 
     sample: str
@@ -78,7 +78,7 @@ class Proxy(ABC):
         return not is_free(self.port)
 
 
-class Nginx(Proxy):
+class Nginx(ReverseProxy):
     sample = "nginx.conf"
     program = staticmethod(debian.nginx)
 
@@ -124,7 +124,7 @@ class Nginx(Proxy):
         self.processes[0].signal(signal.SIGHUP)
 
 
-class HAProxy(Proxy):
+class HAProxy(ReverseProxy):
     sample = "haproxy.cfg"
     program = staticmethod(debian.haproxy)
 
@@ -149,7 +149,7 @@ class HAProxy(Proxy):
         self.processes.append(self.begin("-sf", str(self.processes[-1].pid)))
 
 
-class Caddy(Proxy):
+class Caddy(ReverseProxy):
     sample = "Caddyfile"
     program = staticmethod(debian.caddy)
 
@@ -171,7 +171,7 @@ class Caddy(Proxy):
         raise NotImplementedError
 
 
-class Traefik(Proxy):
+class Traefik(ReverseProxy):
     sample = "traefik.yaml"
     program = staticmethod(lambda: conda.program("traefik"))
 

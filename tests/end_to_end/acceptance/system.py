@@ -19,7 +19,7 @@ DATABASE = "restante"
 
 
 @dataclass
-class SystemUnderTest:
+class KillableServers:
     """The running servers. Only processes that were started here receive signals."""
 
     backend: str
@@ -65,7 +65,7 @@ def system(
     *,
     seed: int,
     settings: Mapping[str, str] | None = None,
-) -> Iterator[SystemUnderTest]:
+) -> Iterator[KillableServers]:
     """Start a migrated database and a server. Raise Unavailable if there is no database."""
     folder.mkdir(parents=True, exist_ok=True)
     with ExitStack() as stack:
@@ -76,4 +76,4 @@ def system(
             url = server.create_database(DATABASE)
             RestanteCommand(url).upgrade()
         with LiveServer.in_folder(folder, url, workers=2, settings=settings) as served:
-            yield SystemUnderTest(backend, folder, served, server, random.Random(seed))
+            yield KillableServers(backend, folder, served, server, random.Random(seed))

@@ -20,7 +20,7 @@ import pytest
 import trustme
 
 from restante_agent import Client
-from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy, Traefik
+from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx, ReverseProxy, Traefik
 from tests.end_to_end.acceptance.test_sources import SECRET, GitHub
 from tests.support.deployment import Deployment
 from tests.support.listening import Listener
@@ -50,20 +50,20 @@ def tls(authority: trustme.CA) -> ssl.SSLContext:
 
 
 @pytest.fixture(params=[Nginx, HAProxy, Caddy, Traefik])
-def kind(request: pytest.FixtureRequest) -> type[Proxy]:
-    one: type[Proxy] = request.param
+def kind(request: pytest.FixtureRequest) -> type[ReverseProxy]:
+    one: type[ReverseProxy] = request.param
     skip_if_unavailable(one.program)
     return one
 
 
 @pytest.fixture
 def start_proxy(
-    kind: type[Proxy], authority: trustme.CA, tmp_path: Path
-) -> Iterator[Callable[..., Proxy]]:
+    kind: type[ReverseProxy], authority: trustme.CA, tmp_path: Path
+) -> Iterator[Callable[..., ReverseProxy]]:
     """Return a factory that starts a proxy in front of an upstream address."""
-    started: list[Proxy] = []
+    started: list[ReverseProxy] = []
 
-    def begin(upstream: str, port: int | None = None) -> Proxy:
+    def begin(upstream: str, port: int | None = None) -> ReverseProxy:
         certificate = authority.issue_cert("localhost")
         folder = tmp_path / f"proxy-{len(started)}"
         started.append(kind(folder, certificate, upstream, port or free_port()))
@@ -74,7 +74,7 @@ def start_proxy(
         one.stop()
 
 
-class Echo(BaseHTTPRequestHandler):
+class EchoHandler(BaseHTTPRequestHandler):
     """Respond with the request's path and headers."""
 
     protocol_version = "HTTP/1.1"
@@ -98,7 +98,7 @@ class Echo(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def echo() -> Iterator[str]:
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Echo)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), EchoHandler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     yield f"127.0.0.1:{server.server_port}"
     server.shutdown()
@@ -120,7 +120,7 @@ def get(url: str, path: str, tls: ssl.SSLContext, **fields: str) -> tuple[int, b
 
 
 def test_proxy_preserves_path_and_overwrites_forwarded_headers(
-    start_proxy: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
+    start_proxy: Callable[..., ReverseProxy], echo: str, tls: ssl.SSLContext
 ) -> None:
     proxy = start_proxy(echo)
     claimed = {"X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http"}
@@ -143,12 +143,12 @@ def test_proxy_preserves_path_and_overwrites_forwarded_headers(
 
 
 def test_proxy_never_repeats_a_post_that_was_sent(
-    start_proxy: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
+    start_proxy: Callable[..., ReverseProxy], echo: str, tls: ssl.SSLContext
 ) -> None:
     proxy, body = start_proxy(echo), uuid4().bytes
     wait_until(lambda: get(proxy.url, "/", tls)[0] == 200, "the proxy has found it")
     response = httpx.post(proxy.url, content=body, verify=tls, trust_env=False, timeout=60)
-    assert (response.status_code, Echo.posted.count(body)) == (502, 1)
+    assert (response.status_code, EchoHandler.posted.count(body)) == (502, 1)
 
 
 @pytest.fixture(scope="module")
@@ -168,7 +168,7 @@ def server_and_port(
 
 
 def test_stream_and_doctor_work_through_proxy(
-    start_proxy: Callable[..., Proxy],
+    start_proxy: Callable[..., ReverseProxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
     authority: trustme.CA,
@@ -195,7 +195,7 @@ def test_stream_and_doctor_work_through_proxy(
 
 
 def test_signed_requests_work_through_proxy(
-    start_proxy: Callable[..., Proxy],
+    start_proxy: Callable[..., ReverseProxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
     authority: trustme.CA,
@@ -224,7 +224,7 @@ def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitH
 
 
 def test_webhook_source_works_through_proxy(
-    start_proxy: Callable[..., Proxy],
+    start_proxy: Callable[..., ReverseProxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
     github: GitHub,
@@ -243,7 +243,7 @@ def test_webhook_source_works_through_proxy(
 
 @pytest.mark.timeout(240, func_only=True)
 def test_deliveries_wait_for_a_server_that_restarts(
-    start_proxy: Callable[..., Proxy],
+    start_proxy: Callable[..., ReverseProxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
     github: GitHub,
@@ -285,7 +285,9 @@ def test_deliveries_wait_for_a_server_that_restarts(
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
 def test_proxy_reload_closes_streams_after_grace_period(
-    start_proxy: Callable[..., Proxy], server_and_port: tuple[Deployment, int], tls: ssl.SSLContext
+    start_proxy: Callable[..., ReverseProxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
 ) -> None:
     one, port = server_and_port
     proxy = start_proxy(urlsplit(one.served.url).netloc, port)

@@ -30,7 +30,7 @@ from tests.support.world import verbs
 MEMBER = "maintainer@example.com"
 
 
-class Laptop(Workstation):
+class LoggedInWorkstation(Workstation):
     """A workstation that has a device login instead of a client secret."""
 
     def build_environment(self) -> dict[str, str]:
@@ -76,7 +76,7 @@ class UnattendedSystem:
 
         self.model = SteppedModel()
         stack.enter_context(serve_model(self.model))
-        self.laptop = Laptop(folder / "home", reviewer, self.inbox, self.model, stack)
+        self.laptop = LoggedInWorkstation(folder / "home", reviewer, self.inbox, self.model, stack)
         self.laptop.folder.mkdir(parents=True)
         self.laptop.use_subscription()
         self.phone = stack.enter_context(open_phone(invitation["url"]))

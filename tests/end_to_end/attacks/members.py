@@ -20,7 +20,7 @@ _CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
 
 
 @dataclass(frozen=True)
-class Member:
+class MemberSession:
     """A signed-in member with its own source address."""
 
     id: bytes
@@ -52,7 +52,7 @@ class Member:
         return f"restante-session={self.session}"
 
 
-def new_member(tenant: TargetTenant, role: Role = Role.TENANT_ADMIN) -> Member:
+def new_member(tenant: TargetTenant, role: Role = Role.TENANT_ADMIN) -> MemberSession:
     """Create a member of the tenant who has just signed in."""
     target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
     who = target_server.run(lambda s: create_member(s, tenant.id, email=email, role=role))
@@ -60,4 +60,6 @@ def new_member(tenant: TargetTenant, role: Role = Role.TENANT_ADMIN) -> Member:
         update(members.Member).where(members.Member.member_id == who.id).values(status="active")
     )
     session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
-    return Member(who.id, who.public_id, session, target_server.connect(), target_server.issuer)
+    return MemberSession(
+        who.id, who.public_id, session, target_server.connect(), target_server.issuer
+    )

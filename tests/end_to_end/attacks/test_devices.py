@@ -21,14 +21,14 @@ from restante.models.auth import DeviceAuthorization, FailedAttempt
 from restante.storage.clock import database_now
 from restante.tokens import hash_secret
 from tests.end_to_end.attacks.logins import DEVICE, begin, change_device, poll
-from tests.end_to_end.attacks.members import Member, new_member
+from tests.end_to_end.attacks.members import MemberSession, new_member
 from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
 
 pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
 
 
 @pytest.fixture
-def manager(acme: TargetTenant) -> Member:
+def manager(acme: TargetTenant) -> MemberSession:
     """Return a member who may approve devices for acme."""
     return new_member(acme)
 
@@ -66,7 +66,7 @@ def test_unapproved_code_is_pending(bob: Attacker) -> None:
         polled_before(bob, begun["device_code"], 6)
 
 
-def test_expired_code_is_rejected(bob: Attacker, manager: Member) -> None:
+def test_expired_code_is_rejected(bob: Attacker, manager: MemberSession) -> None:
     begun = begin(bob)
     over = bob.target_server.run(database_now) - timedelta(seconds=1)
     change_device(bob, begun["device_code"], expires_at=over)
@@ -81,7 +81,7 @@ def test_expired_code_is_rejected(bob: Attacker, manager: Member) -> None:
     assert poll(bob, approved["device_code"]).error == "400 expired_token"
 
 
-def test_denied_code_returns_access_denied(bob: Attacker, manager: Member) -> None:
+def test_denied_code_returns_access_denied(bob: Attacker, manager: MemberSession) -> None:
     begun = begin(bob)
     assert manager.refuse(begun["user_code"]).status_code == 200
     for _ in range(2):
@@ -90,7 +90,7 @@ def test_denied_code_returns_access_denied(bob: Attacker, manager: Member) -> No
     assert poll(bob, begun["device_code"]).error == "400 access_denied"
 
 
-def test_device_code_works_only_once(bob: Attacker, manager: Member) -> None:
+def test_device_code_works_only_once(bob: Attacker, manager: MemberSession) -> None:
     begun = begin(bob)
     assert manager.approve(begun["user_code"]).status_code == 200
     with ThreadPoolExecutor(6) as pool:
@@ -103,7 +103,7 @@ def test_device_code_works_only_once(bob: Attacker, manager: Member) -> None:
 
 
 def test_code_of_another_client_is_rejected(
-    bob: Attacker, acme: TargetTenant, manager: Member
+    bob: Attacker, acme: TargetTenant, manager: MemberSession
 ) -> None:
     begun, eve = begin(bob), acme.agent()
     for other in (eve.id, "restante-agent", "agt_" + "0" * 32):
@@ -114,7 +114,7 @@ def test_code_of_another_client_is_rejected(
 
 
 def test_user_code_guessing_is_rate_limited(
-    bob: Attacker, acme: TargetTenant, manager: Member
+    bob: Attacker, acme: TargetTenant, manager: MemberSession
 ) -> None:
     """The limits per minute are 10 per member or address, and 200 per tenant."""
     bob.target_server.change(delete(FailedAttempt))
@@ -145,14 +145,14 @@ def test_user_code_guessing_is_rate_limited(
     assert manager.approve(code).status_code == 200
 
 
-def csrf_of(manager: Member) -> str:
+def csrf_of(manager: MemberSession) -> str:
     """Return the CSRF token in the member's forms."""
     return (
         manager.get("/device").data.decode().partition('name="csrf" value="')[2].partition('"')[0]
     )
 
 
-def test_opening_verification_url_does_not_approve(bob: Attacker, manager: Member) -> None:
+def test_opening_verification_url_does_not_approve(bob: Attacker, manager: MemberSession) -> None:
     """Approval needs the form, which is bound to the member's session."""
     begun = begin(bob)
     target = begun["verification_uri_complete"].removeprefix(bob.target_server.issuer)
@@ -175,7 +175,7 @@ def test_opening_verification_url_does_not_approve(bob: Attacker, manager: Membe
     assert row_of(bob, begun["device_code"]).status == "pending"
 
 
-def test_member_of_another_tenant_cannot_approve(bob: Attacker, manager: Member) -> None:
+def test_member_of_another_tenant_cannot_approve(bob: Attacker, manager: MemberSession) -> None:
     begun = begin(bob)
     stranger = new_member(bob.target_server.tenant())
     for target in ("/device", "/device/approve", "/device/refuse"):

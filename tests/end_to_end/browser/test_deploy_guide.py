@@ -35,7 +35,7 @@ pytestmark = [
 ]
 
 
-class Machine:
+class GuideHost:
     """Runs the guide's commands in an empty home folder, until `stack` closes."""
 
     def __init__(self, home: Path, host: str, stack: ExitStack, **variables: str) -> None:
@@ -80,7 +80,7 @@ def wait_for_output(process: Process, pattern: str) -> str:
     return wait_until(search, f"{pattern} in {process.log}", timeout_seconds=90)[0]
 
 
-def start_server(server: Machine, commands: str) -> str:
+def start_server(server: GuideHost, commands: str) -> str:
     """Start Restante and Caddy on free ports, and return the sign-in link."""
     init, serve, proxy = commands.splitlines()
     link, port = wait_for_output(server.start(init), r"https://\S+/sign-in/\S+"), free_port()
@@ -95,7 +95,7 @@ def start_server(server: Machine, commands: str) -> str:
     return link
 
 
-def check_stream(server: Machine, authority: Path) -> None:
+def check_stream(server: GuideHost, authority: Path) -> None:
     """Run `doctor`, which opens a stream through the proxy if it has an agent's credentials."""
     create = server.start("restante agent create --name probe --grant agent:main:read --json")
     agent = json.loads(wait_for_output(create, r"\{.*\}"))
@@ -108,7 +108,7 @@ def check_stream(server: Machine, authority: Path) -> None:
     assert [finding for finding in report["findings"] if finding["level"] != "note"] == []
 
 
-async def complete_event_over_mcp(laptop: Machine) -> None:
+async def complete_event_over_mcp(laptop: GuideHost) -> None:
     program = StdioServerParameters(command="restante-agent", args=["mcp"], env=laptop.env)
     async with Client(program) as client:
         claim = await client.call_tool("claim")
@@ -118,8 +118,8 @@ async def complete_event_over_mcp(laptop: Machine) -> None:
 
 def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path: Path) -> None:
     host, authority = f"localhost:{free_port()}", tmp_path / "caddy/pki/authorities/local/root.crt"
-    server = Machine(tmp_path / "server", host, stack, XDG_DATA_HOME=str(tmp_path))
-    laptop = Machine(tmp_path / "laptop", host, stack, RESTANTE_CA_FILE=str(authority))
+    server = GuideHost(tmp_path / "server", host, stack, XDG_DATA_HOME=str(tmp_path))
+    laptop = GuideHost(tmp_path / "laptop", host, stack, RESTANTE_CA_FILE=str(authority))
     page.goto(start_server(server, *find_blocks("Start without Docker", "sh")))
     press(page, "Sign in")
     press(page, "Create passkey")
@@ -164,7 +164,7 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
 
 
 def test_home_guide_serves_a_local_name_with_caddys_ca(stack: ExitStack, tmp_path: Path) -> None:
-    server = Machine(tmp_path / "server", f"server.local:{free_port()}", stack)
+    server = GuideHost(tmp_path / "server", f"server.local:{free_port()}", stack)
     (commands,) = find_blocks("Use Caddy in your own network", "sh", page="run-a-server-at-home")
     link = start_server(server, commands).replace("server.local", "127.0.0.1")
     authority = server.home / ".local/share/caddy/pki/authorities/local/root.crt"

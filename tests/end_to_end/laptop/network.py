@@ -27,7 +27,7 @@ class Loss:
         wait_until(lambda: self.has_happened, what, timeout_seconds=90)
 
 
-class Network:
+class LossyNetwork:
     """Forwards HTTP/1.1 to a loopback port. After a loss, a connection hangs until it is cut.
 
     Attributes:

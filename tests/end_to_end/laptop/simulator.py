@@ -26,7 +26,7 @@ from restante.models.members import LinkPurpose
 from restante_agent import Publication
 from restante_agent.types import Receipt
 from tests.blueprints.console.support.html import parse
-from tests.end_to_end.laptop.network import Network
+from tests.end_to_end.laptop.network import LossyNetwork
 from tests.sdk.python.cli.test_login import InvitedMember
 from tests.sdk.python.logins import get_state_dir, log_in_home
 from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
@@ -65,14 +65,14 @@ def wait_for(condition: Callable[[], T], what: str) -> T:
 
 
 class Simulation(SdkServer):
-    """A server on SQLite behind a `Network`, with an agent for the laptops and a sender."""
+    """A server on SQLite behind a `LossyNetwork`, with an agent for the laptops and a sender."""
 
     def __init__(self, folder: Path, stack: ExitStack, **settings: str) -> None:
         self.folder = folder
         self.clock_file = folder / "clock"
         self.clock_file.write_text("+0")
         port = free_port()
-        self.network = stack.enter_context(closing(Network(port)))
+        self.network = stack.enter_context(closing(LossyNetwork(port)))
         settings["RESTANTE_PUBLIC_URL"] = self.network.url
         clock = {
             "LD_PRELOAD": str(skip_if_unavailable(install_faketime)),

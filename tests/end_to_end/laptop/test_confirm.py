@@ -27,7 +27,7 @@ def shut_down(laptop: Laptop) -> None:
 FAULTS = pytest.mark.parametrize("fault", [shut_down, Laptop.cut_power, Laptop.close_lid])
 
 
-class Scenario:
+class ContestedEvent:
     """One event, which the laptop gets first."""
 
     def __init__(self, simulation: Simulation, laptop: Laptop) -> None:
@@ -69,14 +69,14 @@ class Scenario:
 
 
 @pytest.fixture
-def scenario(simulation: Simulation, laptop: Laptop) -> Scenario:
-    return Scenario(simulation, laptop)
+def scenario(simulation: Simulation, laptop: Laptop) -> ContestedEvent:
+    return ContestedEvent(simulation, laptop)
 
 
 @FAULTS
 @pytest.mark.parametrize("decision", ["accept", "edit", "decline"])
 def test_other_machine_follows_the_answer(
-    simulation: Simulation, scenario: Scenario, fault: Callable[[Laptop], None], decision: str
+    simulation: Simulation, scenario: ContestedEvent, fault: Callable[[Laptop], None], decision: str
 ) -> None:
     scenario.listen(scenario.laptop)
     scenario.laptop.wait_for_log("outcome=released")
@@ -90,7 +90,7 @@ def test_other_machine_follows_the_answer(
 @FAULTS
 @pytest.mark.parametrize("step", [ASK, "/inbox/claim ", RENEW, "command", ACK])
 def test_machine_vanishes_during_a_step(
-    simulation: Simulation, scenario: Scenario, fault: Callable[[Laptop], None], step: str
+    simulation: Simulation, scenario: ContestedEvent, fault: Callable[[Laptop], None], step: str
 ) -> None:
     laptop, network = scenario.laptop, simulation.network
     if step != ASK:
@@ -115,7 +115,7 @@ def test_machine_vanishes_during_a_step(
 @pytest.mark.parametrize("part", ["request", "response"])
 @pytest.mark.parametrize("step", [ASK, RENEW, ACK])
 def test_one_message_is_lost_while_both_machines_run(
-    simulation: Simulation, scenario: Scenario, part: Part, step: str
+    simulation: Simulation, scenario: ContestedEvent, part: Part, step: str
 ) -> None:
     loss = simulation.network.lose(part, step)
     scenario.listen(scenario.laptop)
@@ -130,7 +130,7 @@ def test_one_message_is_lost_while_both_machines_run(
 
 
 def test_machine_that_slept_before_it_asked_posts_nothing_after_a_decline(
-    simulation: Simulation, scenario: Scenario
+    simulation: Simulation, scenario: ContestedEvent
 ) -> None:
     loss = simulation.network.lose("request", ASK)
     scenario.listen(scenario.laptop)
@@ -146,7 +146,9 @@ def test_machine_that_slept_before_it_asked_posts_nothing_after_a_decline(
     scenario.assert_posted(runs=2)
 
 
-def test_expired_question_quarantines_its_event(simulation: Simulation, scenario: Scenario) -> None:
+def test_expired_question_quarantines_its_event(
+    simulation: Simulation, scenario: ContestedEvent
+) -> None:
     scenario.listen(scenario.laptop)
     scenario.wait_for_question()
     scenario.laptop.suspend(8 * DAY)
@@ -154,7 +156,9 @@ def test_expired_question_quarantines_its_event(simulation: Simulation, scenario
     assert "Nobody answered" in str(receipt.last_error)
 
 
-def test_accept_is_posted_after_five_shutdowns(simulation: Simulation, scenario: Scenario) -> None:
+def test_accept_is_posted_after_five_shutdowns(
+    simulation: Simulation, scenario: ContestedEvent
+) -> None:
     scenario.listen(scenario.laptop)
     for _ in range(5):
         question_id = scenario.wait_for_question()

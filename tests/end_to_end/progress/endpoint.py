@@ -27,7 +27,7 @@ Answer = int | bytes | FailureCause
 """An HTTP status, a whole response, or the reason why there is none."""
 
 
-class Request(NamedTuple):
+class EndpointCall(NamedTuple):
     """The time of a request in seconds, and its event's number, which is None for a challenge."""
 
     at: float
@@ -45,7 +45,7 @@ class Endpoint:
     def __init__(self, database: Database) -> None:
         self.handle: Callable[[int], Answer] = lambda _: 204
         self.gateway: Callable[[], Answer | None] = lambda: None
-        self.requests: list[Request] = []
+        self.requests: list[EndpointCall] = []
         self.event_ids: list[bytes] = []
         self.now = 0.0
         self.inbox = make_tenant(database).agent(verbs=VERBS)
@@ -115,7 +115,7 @@ class Endpoint:
 
     def _respond(self, body: dict[str, Any]) -> bytes:
         number = body["payload"]["number"] if "event_id" in body else None
-        self.requests.append(Request(self.now, number))
+        self.requests.append(EndpointCall(self.now, number))
         answer = self.gateway() or (right()(body) if number is None else self.handle(number))
         if answer is FailureCause.TIMEOUT:
             self.pass_time(TIMEOUT_SECONDS)

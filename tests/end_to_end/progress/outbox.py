@@ -11,16 +11,16 @@ import httpx2
 
 from restante_agent.outbox.poison import list_poison
 from restante_agent.outbox.relay import Relay
-from tests.end_to_end.progress.scenarios import Ending, Response, Service
-from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, is_publish
+from tests.end_to_end.progress.scenarios import Ending, Service, ServiceResponse
+from tests.sdk.python.outbox.conftest import InterceptingTransport, Outbox, Recipient, is_publish
 from tests.sdk.python.real_server import SdkServer
 
-_STATUSES = {Response.ERROR: 500, Response.LIMITED: 429, Response.DOWN: 502}
+_STATUSES = {ServiceResponse.ERROR: 500, ServiceResponse.LIMITED: 429, ServiceResponse.DOWN: 502}
 
 
 def run_relay(service: Service, server: SdkServer, folder: Path) -> list[Ending]:
     """Commit the scenario's events as rows, and relay them. The poison table counts as quarantine."""
-    scenario, inbox, network = service.scenario, Inbox(server), Network()
+    scenario, inbox, network = service.scenario, Recipient(server), InterceptingTransport()
     network.hook = partial(_intercept, service)
     numbers = range(len(scenario.events))
     with ExitStack() as stack:
@@ -59,19 +59,23 @@ def _intercept(service: Service, request: httpx2.Request) -> httpx2.Response | N
     if not body.get("outbox_probe"):
         response = _call_for_batch(service, numbers)
     elif service.is_down:
-        response = Response.DOWN
+        response = ServiceResponse.DOWN
     else:
-        response = service.scenario.events[numbers[0]] if numbers else Response.OK
-    if response is Response.SLOW:
+        response = service.scenario.events[numbers[0]] if numbers else ServiceResponse.OK
+    if response is ServiceResponse.SLOW:
         raise httpx2.ReadTimeout("The gateway is slow.")
-    return None if response is Response.OK else httpx2.Response(_STATUSES[response], html="Error")
+    return (
+        None
+        if response is ServiceResponse.OK
+        else httpx2.Response(_STATUSES[response], html="Error")
+    )
 
 
-def _call_for_batch(service: Service, numbers: list[int]) -> Response:
+def _call_for_batch(service: Service, numbers: list[int]) -> ServiceResponse:
     """Call the service for each row. If one fails, the request fails, so none of them was handled."""
     start = len(service.calls)
     for number in numbers:
-        if (response := service.call(number)) is not Response.OK:
+        if (response := service.call(number)) is not ServiceResponse.OK:
             service.calls[start:] = [(called, response) for called, _ in service.calls[start:]]
             return response
-    return Response.OK
+    return ServiceResponse.OK

@@ -13,7 +13,7 @@ from threading import Event, Lock
 from typing import NamedTuple
 
 
-class Response(StrEnum):
+class ServiceResponse(StrEnum):
     """What the service does with one call."""
 
     OK = "ok"
@@ -33,12 +33,12 @@ class Scenario:
         ordered: The numbers of the events that share an ordering key.
     """
 
-    events: list[Response]
-    faults: dict[int, Response] = field(default_factory=dict)
+    events: list[ServiceResponse]
+    faults: dict[int, ServiceResponse] = field(default_factory=dict)
     max_attempts: int = 5
     ordered: tuple[int, ...] = ()
 
-    def list_numbers(self, response: Response) -> list[int]:
+    def list_numbers(self, response: ServiceResponse) -> list[int]:
         """Return the numbers of the events that get this response."""
         return [number for number, own in enumerate(self.events) if own is response]
 
@@ -47,22 +47,27 @@ class Scenario:
         return "order-7" if number in self.ordered else None
 
 
-GOOD, BAD, SLOW = [Response.OK], [Response.ERROR], [Response.SLOW]
+GOOD, BAD, SLOW = [ServiceResponse.OK], [ServiceResponse.ERROR], [ServiceResponse.SLOW]
 SCENARIOS = {
     "one bad event": Scenario(BAD + GOOD * 5, ordered=(0, 1, 2)),
     "a run of 20 bad events": Scenario(BAD * 20 + GOOD * 3, max_attempts=2),
     "one slow event": Scenario(SLOW + GOOD * 5, max_attempts=2),
     "a rate limit": Scenario(
-        GOOD * 12, dict.fromkeys((0, 5, 10), Response.LIMITED), max_attempts=1, ordered=(0, 4, 8)
+        GOOD * 12,
+        dict.fromkeys((0, 5, 10), ServiceResponse.LIMITED),
+        max_attempts=1,
+        ordered=(0, 4, 8),
     ),
     "random failures": Scenario(
-        GOOD * 40, dict.fromkeys(Random(1).sample(range(40), 4), Response.ERROR), ordered=(7, 8, 9)
+        GOOD * 40,
+        dict.fromkeys(Random(1).sample(range(40), 4), ServiceResponse.ERROR),
+        ordered=(7, 8, 9),
     ),
     "an outage": Scenario(
-        GOOD * 8, dict.fromkeys(range(4), Response.DOWN), max_attempts=1, ordered=(0, 1, 2)
+        GOOD * 8, dict.fromkeys(range(4), ServiceResponse.DOWN), max_attempts=1, ordered=(0, 1, 2)
     ),
     "a bad event during an outage": Scenario(
-        BAD + GOOD * 5, dict.fromkeys(range(4), Response.DOWN), max_attempts=1
+        BAD + GOOD * 5, dict.fromkeys(range(4), ServiceResponse.DOWN), max_attempts=1
     ),
 }
 
@@ -77,27 +82,27 @@ class Service:
 
     def __init__(self, scenario: Scenario) -> None:
         self.scenario = scenario
-        self.calls: list[tuple[int, Response]] = []
+        self.calls: list[tuple[int, ServiceResponse]] = []
         self.has_finished = Event()
         self._lock = Lock()
 
     @property
     def is_down(self) -> bool:
         """Whether the last call found an outage. A request without an event then fails too."""
-        return bool(self.calls) and self.calls[-1][1] is Response.DOWN
+        return bool(self.calls) and self.calls[-1][1] is ServiceResponse.DOWN
 
-    def call(self, number: int) -> Response:
+    def call(self, number: int) -> ServiceResponse:
         """Record a call for an event, and return the response."""
         with self._lock:
             response = self.scenario.faults.get(len(self.calls), self.scenario.events[number])
             self.calls.append((number, response))
-            if set(self.list_handled()) == set(self.scenario.list_numbers(Response.OK)):
+            if set(self.list_handled()) == set(self.scenario.list_numbers(ServiceResponse.OK)):
                 self.has_finished.set()
             return response
 
     def list_handled(self) -> list[int]:
         """Return the numbers of the events that succeeded, in that order."""
-        return [number for number, response in self.calls if response is Response.OK]
+        return [number for number, response in self.calls if response is ServiceResponse.OK]
 
 
 class Ending(NamedTuple):

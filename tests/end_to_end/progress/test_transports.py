@@ -13,7 +13,13 @@ from tests.end_to_end.progress.endpoint import HOUR, Answer, Endpoint
 from tests.end_to_end.progress.handler import handle
 from tests.end_to_end.progress.outbox import run_relay
 from tests.end_to_end.progress.receivers import RECEIVERS, CallbackServer
-from tests.end_to_end.progress.scenarios import SCENARIOS, Ending, Response, Scenario, Service
+from tests.end_to_end.progress.scenarios import (
+    SCENARIOS,
+    Ending,
+    Scenario,
+    Service,
+    ServiceResponse,
+)
 from tests.end_to_end.progress.workers import (
     PATIENCE_SECONDS,
     PROGRAMS,
@@ -51,13 +57,13 @@ def assert_progress(service: Service, endings: list[Ending]) -> None:
     """Check that each healthy event completed once, and that each other one reached quarantine."""
     scenario, handled = service.scenario, service.list_handled()
     assert len(service.calls) > max(scenario.faults, default=0), "Not every fault has occurred."
-    assert sorted(handled) == scenario.list_numbers(Response.OK)
+    assert sorted(handled) == scenario.list_numbers(ServiceResponse.OK)
     ordered = [number for number in handled if number in scenario.ordered]
     assert ordered == sorted(ordered)
     for number, (own, ending) in enumerate(zip(scenario.events, endings, strict=True)):
-        if own is Response.OK:
+        if own is ServiceResponse.OK:
             assert ending.status == "completed"
-            assert ending.attempts <= 1 + service.calls.count((number, Response.ERROR))
+            assert ending.attempts <= 1 + service.calls.count((number, ServiceResponse.ERROR))
         else:
             assert (ending.status, ending.attempts) == ("quarantined", scenario.max_attempts)
             assert ending.error
@@ -87,7 +93,7 @@ def test_same_handler_returns_fails_and_asks_as_a_worker_and_as_a_receiver(
     program: str, server: CallbackServer, tmp_path: Path
 ) -> None:
     account = server.agent(*VERBS)
-    service = Service(Scenario([Response.OK, Response.ERROR, Response.OK]))
+    service = Service(Scenario([ServiceResponse.OK, ServiceResponse.ERROR, ServiceResponse.OK]))
     with server.agent().client() as peer, serve_service(service) as url:
         good, bad, asking = (
             peer.publish(account.client_id, payload, max_attempts=1).event_id
@@ -116,12 +122,12 @@ def test_outbox_relay_keeps_healthy_rows_moving(
 
 @pytest.mark.quick
 def test_callback_keeps_healthy_events_moving(service: Service, endpoint: Endpoint) -> None:
-    answers: dict[Response, Answer] = {
-        Response.OK: 204,
-        Response.ERROR: 500,
-        Response.SLOW: FailureCause.TIMEOUT,
-        Response.LIMITED: 429,
-        Response.DOWN: 500,
+    answers: dict[ServiceResponse, Answer] = {
+        ServiceResponse.OK: 204,
+        ServiceResponse.ERROR: 500,
+        ServiceResponse.SLOW: FailureCause.TIMEOUT,
+        ServiceResponse.LIMITED: 429,
+        ServiceResponse.DOWN: 500,
     }
     endpoint.handle = lambda number: answers[service.call(number)]
     endpoint.run(2 * HOUR)
@@ -133,7 +139,7 @@ def test_sdk_receiver_keeps_healthy_events_moving(
 ) -> None:
     def respond_or_time_out(number: int) -> Answer:
         response = respond(number)
-        return FailureCause.TIMEOUT if service.calls[-1][1] is Response.SLOW else response
+        return FailureCause.TIMEOUT if service.calls[-1][1] is ServiceResponse.SLOW else response
 
     endpoint.use_sdk(handle)
     respond, endpoint.handle = endpoint.handle, respond_or_time_out

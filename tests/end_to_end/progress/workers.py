@@ -12,7 +12,7 @@ from threading import Thread
 
 from restante_agent import Publication
 from tests.end_to_end.progress.receivers import RECEIVERS, CallbackServer
-from tests.end_to_end.progress.scenarios import Ending, Response, Service
+from tests.end_to_end.progress.scenarios import Ending, Service, ServiceResponse
 from tests.sdk.js.node_tests import with_package
 from tests.sdk.python.real_server import PROJECT, Account
 from tests.support.processes import Process
@@ -125,7 +125,7 @@ def serve_service(service: Service) -> Iterator[str]:
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             response = service.call(int(self.path.removeprefix("/")) - 1)
-            if response is Response.SLOW:
+            if response is ServiceResponse.SLOW:
                 service.has_finished.wait(2 * PATIENCE_SECONDS)
             self.send_response(200)
             self.end_headers()

@@ -16,7 +16,7 @@ class PageServer:
     """Serve an empty page at `/`, the package at `/sdk/` and agent tokens at `/token`."""
 
     def __init__(self, package: Path, account: Account) -> None:
-        handler = type("Bound", (Handler,), {"package": package, "account": account})
+        handler = type("Bound", (PageHandler,), {"package": package, "account": account})
         self._http = ThreadingHTTPServer(("127.0.0.1", 0), handler)
         self.origin = f"http://127.0.0.1:{self._http.server_address[1]}"
         threading.Thread(target=self._http.serve_forever, daemon=True).start()
@@ -26,7 +26,7 @@ class PageServer:
         self._http.server_close()
 
 
-class Handler(BaseHTTPRequestHandler):
+class PageHandler(BaseHTTPRequestHandler):
     package: Path
     account: Account
 

@@ -10,7 +10,7 @@ from threading import RLock
 from typing import Any
 from urllib.parse import parse_qs
 
-from tests.sdk.python.fake_responses import AGENT, SECRET, STATS, Reply, Row, problem
+from tests.sdk.python.fake_responses import AGENT, SECRET, STATS, FakeRow, Reply, problem
 
 
 class FakeInbox:
@@ -21,7 +21,7 @@ class FakeInbox:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
-        self.rows: dict[str, Row] = {}
+        self.rows: dict[str, FakeRow] = {}
         self.lock = RLock()
         self.requests: list[tuple[str, str, dict[str, str], Any]] = []
         self.before: Callable[[str, str, Any], Reply | None] = lambda *_: None
@@ -55,7 +55,7 @@ class FakeInbox:
                 "created_at": "2026-01-01T00:00:00.000000Z",
                 **fields,
             }
-            self.rows[event_id] = Row(event)
+            self.rows[event_id] = FakeRow(event)
         self.rung()
         return event_id
 
@@ -186,7 +186,7 @@ class FakeInbox:
         }
         return 200, {"etag": f'W/"{self.head}"'}, body
 
-    def _claimable(self) -> list[Row]:
+    def _claimable(self) -> list[FakeRow]:
         self._run_timers()
         busy, found = set(), []
         for row in self.rows.values():
@@ -205,7 +205,7 @@ class FakeInbox:
                 self.lapses.add((row.event["event_id"], row.generation))
                 self._end(row, "lease_expired", failed=True)
 
-    def _end(self, row: Row, how: str, *, failed: bool) -> None:
+    def _end(self, row: FakeRow, how: str, *, failed: bool) -> None:
         if row.event.get("cancel_requested"):
             row.status, row.consumer = "cancelled", None
             return
@@ -249,7 +249,7 @@ class FakeInbox:
         live = [e for e in self._live(None) if (e["event_id"], e["claim_generation"]) in leases]
         return 200, {}, {"claim_id": claim_id, "events": live}
 
-    def _grant(self, row: Row, body: dict[str, Any]) -> None:
+    def _grant(self, row: FakeRow, body: dict[str, Any]) -> None:
         row.generation += 1
         row.event["attempts"] += 1
         row.status, row.consumer = "claimed", body.get("consumer")
@@ -333,7 +333,7 @@ class FakeInbox:
         place = {"head": self.head, "oldest_cursor": self.oldest, "epoch": self.epoch}
         return {**STATS, **lie, **place, "claimable": len(self._claimable())}
 
-    def _serialize(self, row: Row) -> dict[str, Any]:
+    def _serialize(self, row: FakeRow) -> dict[str, Any]:
         shown = {**row.event, "status": row.status, "claim_generation": row.generation}
         shown["lease_remaining_ms"] = max(0, round((row.deadline - self.now()) * 1000))
         shown["fence"] = row.generation if row.event["ordering_key"] else None

@@ -12,7 +12,7 @@ SECRET = "s3cret-of-tests"
 
 
 @dataclass
-class Row:
+class FakeRow:
     event: dict[str, Any]
     status: str = "pending"
     generation: int = 0

@@ -68,7 +68,9 @@ class FakeServer:
         self.closing = False
         self.refuse_streams: Reply | None = None
         inbox.rung = self.ring
-        self.http = ThreadingHTTPServer(("127.0.0.1", 0), type("Bound", (Handler,), {"fake": self}))
+        self.http = ThreadingHTTPServer(
+            ("127.0.0.1", 0), type("Bound", (FakeServerHandler,), {"fake": self})
+        )
         self.http.daemon_threads = True
         self.url = f"http://127.0.0.1:{self.http.server_address[1]}"
 
@@ -100,7 +102,7 @@ def served(inbox: FakeInbox, *, heartbeat_seconds: float = 30.0) -> Iterator[Fak
         thread.join()
 
 
-class Handler(BaseHTTPRequestHandler):
+class FakeServerHandler(BaseHTTPRequestHandler):
     fake: FakeServer
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True  # Otherwise each response body waits 40 ms for an ACK.

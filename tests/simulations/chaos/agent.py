@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from tests.simulations.chaos.client import Caller
+from tests.simulations.chaos.client import RecordingClient
 from tests.simulations.chaos.producer import HOT_KEYS, PROJECT, draw_publication, history_entry
 
 LEASE_SECONDS = 1
@@ -56,7 +56,9 @@ def _seen(answer: dict[str, Any]) -> dict[str, Any]:
 class Consumer:
     """Claims and settles events. It retries unanswered requests and repeats some others."""
 
-    def __init__(self, caller: Caller, agent_id: str, agents: list[str], slow_share: float) -> None:
+    def __init__(
+        self, caller: RecordingClient, agent_id: str, agents: list[str], slow_share: float
+    ) -> None:
         self._caller, self._draw = caller, caller.draw
         self._agent_id, self._agents, self._slow_share = agent_id, agents, slow_share
         self._path = f"/api/v1/agents/{agent_id}/inbox"
@@ -235,7 +237,7 @@ class Consumer:
 class Reader:
     """Reads an inbox page by page, and sometimes restarts from the oldest cursor."""
 
-    def __init__(self, caller: Caller, agent_id: str) -> None:
+    def __init__(self, caller: RecordingClient, agent_id: str) -> None:
         self._caller, self._draw, self._agent_id = caller, caller.draw, agent_id
         self._path = f"/api/v1/agents/{agent_id}/inbox"
 

@@ -258,7 +258,7 @@ def holder_not_refused(run: Run) -> Iterator[str]:
 
 def one_lease_holder(run: Run) -> Iterator[str]:
     """An event or an ordering key has at most one lease holder at a time."""
-    holders: dict[tuple[str, ...], list[claims.Claim]] = defaultdict(list)
+    holders: dict[tuple[str, ...], list[claims.ObservedClaim]] = defaultdict(list)
     for claim in run.claims.values():
         row = run.rows.get(claim.event_id)
         holders[(claim.event_id,)].append(claim)
@@ -308,7 +308,7 @@ def keys_in_order(run: Run) -> Iterator[str]:
     for row in run.state.rows:
         if row.key is not None and row.sequence is not None:
             keys[row.recipient_id, row.key].append(row)
-    by_event: dict[str, list[claims.Claim]] = defaultdict(list)
+    by_event: dict[str, list[claims.ObservedClaim]] = defaultdict(list)
     for claim in run.claims.values():
         by_event[claim.event_id].append(claim)
     for key, rows in keys.items():
@@ -322,7 +322,7 @@ def keys_in_order(run: Run) -> Iterator[str]:
         yield from _overtaken(run, key, rows, by_event)
 
 
-def _fences_that_fell(key: tuple[str, str], taken: list[claims.Claim]) -> Iterator[str]:
+def _fences_that_fell(key: tuple[str, str], taken: list[claims.ObservedClaim]) -> Iterator[str]:
     for fence, times in Counter(claim.fence for claim in taken).items():
         if times > 1:
             yield f"Ordering key {key}: fencing token {fence} was issued {times} times."
@@ -336,7 +336,7 @@ def _fences_that_fell(key: tuple[str, str], taken: list[claims.Claim]) -> Iterat
 
 
 def _overtaken(
-    run: Run, key: tuple[str, str], rows: list[Row], by_event: dict[str, list[claims.Claim]]
+    run: Run, key: tuple[str, str], rows: list[Row], by_event: dict[str, list[claims.ObservedClaim]]
 ) -> Iterator[str]:
     """Find events that were claimed before their completed predecessor was acked."""
     acked_at, ahead = 0, ""

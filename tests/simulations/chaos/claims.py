@@ -16,7 +16,7 @@ SECOND = 1_000_000_000
 
 
 @dataclass
-class Claim:
+class ObservedClaim:
     """A claim that a client received. Times use the history's clock.
 
     The lease began between `sent_at` and `got_at`. It was held and unsettled until at least
@@ -40,9 +40,9 @@ class Claim:
         return f"{self.event_id} ({self.generation})"
 
 
-def claims(calls: Sequence[Call]) -> dict[tuple[str, int], Claim]:
+def claims(calls: Sequence[Call]) -> dict[tuple[str, int], ObservedClaim]:
     """By event and generation; `calls` as they were sent."""
-    found: dict[tuple[str, int], Claim] = {}
+    found: dict[tuple[str, int], ObservedClaim] = {}
     first_sent: dict[tuple[str, str], int] = {}
     for call in calls:
         if call.verb in ("claim", "resume"):
@@ -83,7 +83,7 @@ def count_resumptions(calls: Sequence[Call]) -> Counter[str]:
 
 
 def _take(
-    found: dict[tuple[str, int], Claim], call: Call, first_sent: dict[tuple[str, str], int]
+    found: dict[tuple[str, int], ObservedClaim], call: Call, first_sent: dict[tuple[str, str], int]
 ) -> None:
     if call.outcome is not Outcome.OK or call.answered_at is None:
         return
@@ -98,7 +98,7 @@ def _take(
             known.got_at = min(known.got_at, call.answered_at)
             known.over_at = max(known.over_at, over_at)
             continue
-        found[name] = Claim(
+        found[name] = ObservedClaim(
             event_id=event["event_id"],
             generation=event["generation"],
             claim_id=call.asked["claim_id"],
@@ -112,7 +112,7 @@ def _take(
         )
 
 
-def _settle(claim: Claim, call: Call) -> None:
+def _settle(claim: ObservedClaim, call: Call) -> None:
     if call.verb == "renew":
         if call.outcome is Outcome.AMBIGUOUS or call.answered_at is None:
             claim.over_at = inf

@@ -24,7 +24,7 @@ NO_RESPONSE = 0
 Answer = tuple[int, dict[str, Any]]
 
 
-class Caller:
+class RecordingClient:
     """A client with one connection, which it reopens after a failure."""
 
     def __init__(self, told: dict[str, Any], journal: Journal, draw: random.Random) -> None:

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 from tests.simulations.chaos.agent import Consumer, Reader
-from tests.simulations.chaos.client import Caller
+from tests.simulations.chaos.client import RecordingClient
 from tests.simulations.chaos.history import Journal, calls, read_lines
 from tests.simulations.chaos.producer import Sender, draw_webhook_request, last_round, produce
 from tests.simulations.chaos.triage import triage
@@ -24,9 +24,9 @@ def main() -> None:
     file, stop = Path(config["journal"]), Path(config["stop"]).exists
     journal = Journal(file)
 
-    def caller(name: str = config["name"]) -> Caller:
+    def caller(name: str = config["name"]) -> RecordingClient:
         draw = random.Random(f"{config['seed']} {config['start']} {name}")
-        return Caller(config | {"name": name}, journal, draw)
+        return RecordingClient(config | {"name": name}, journal, draw)
 
     if config["role"] == "producer":
         senders = [

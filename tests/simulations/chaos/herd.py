@@ -47,7 +47,7 @@ SCOPES = ("agent:main:claim", "agent:main:read")
 
 
 @dataclass
-class Agent:
+class Subscriber:
     """A subscriber. `told_ms` is the reconnect delay that the server sent."""
 
     target: str
@@ -62,20 +62,20 @@ class Herd:
     """All subscribers. `statuses` counts responses, with 0 for a failed connection."""
 
     port: int
-    agents: list[Agent]
+    agents: list[Subscriber]
     draw: random.Random
     statuses: Counter[int] = field(default_factory=Counter)
     goodbyes: Counter[str] = field(default_factory=Counter)
     door: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(OPENING))
 
-    async def listen(self, agent: Agent) -> None:
+    async def listen(self, agent: Subscriber) -> None:
         """For ever: subscribe, hear, and come back after the pause that one is told."""
         pause = 0.0
         while True:
             await asyncio.sleep(pause)
             pause = await self._once(agent)
 
-    async def _once(self, agent: Agent) -> float:
+    async def _once(self, agent: Subscriber) -> float:
         writer = None
         try:
             async with self.door:
@@ -121,7 +121,7 @@ class Herd:
             await asyncio.sleep(0.25)
 
 
-def add_agent(database: Database, issuer: str, count: int) -> list[Agent]:
+def add_agent(database: Database, issuer: str, count: int) -> list[Subscriber]:
     """Create `count` agents, then issue their ten-minute tokens."""
     scopes = [scope for text in SCOPES if (scope := parse_scope(text)) is not None]
     tenant_id = enroll_tenant(database, "main").id
@@ -129,7 +129,7 @@ def add_agent(database: Database, issuer: str, count: int) -> list[Agent]:
     keys = TokenKeys(issuer, [SECRET_KEY])
     issued = database.run(lambda s: [keys.issue(s, client, scopes) for client in clients])
     return [
-        Agent(
+        Subscriber(
             f"/api/v1/agents/{encode_id(Prefix.AGENT, client.principal_id)}/subscribe",
             token.access_token,
         )

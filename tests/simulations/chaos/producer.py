@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from tests.simulations.chaos.client import Answer, Caller
+from tests.simulations.chaos.client import Answer, RecordingClient
 from tests.simulations.chaos.history import Call, Outcome, outcome_of
 
 PROJECT = "chaos"
@@ -34,7 +34,7 @@ Publication = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class PublishRequest:
     """A publish. Without an `Idempotency-Key` header it is only retried after a definite refusal."""
 
     name: str
@@ -77,7 +77,7 @@ def draw_publication(
     }
 
 
-def draw_request(seed: int, sender: str, number: int, agents: list[str]) -> Request:
+def draw_request(seed: int, sender: str, number: int, agents: list[str]) -> PublishRequest:
     """Return the request that `sender` makes in round `number`."""
     name = f"{sender}-{number}"
     draw = random.Random(f"{seed} {name}")
@@ -96,10 +96,10 @@ def draw_request(seed: int, sender: str, number: int, agents: list[str]) -> Requ
     ]
     if draw.random() < 0.2:
         events.insert(draw.randint(0, len(events)), _shared_publication(seed, number, agents))
-    return Request(name, events, has_header=draw.random() < 0.5)
+    return PublishRequest(name, events, has_header=draw.random() < 0.5)
 
 
-def draw_webhook_request(seed: int, sender: str, number: int, agents: list[str]) -> Request:
+def draw_webhook_request(seed: int, sender: str, number: int, agents: list[str]) -> PublishRequest:
     """Return a request with one event for a callback. A few of these events always get 500."""
     name = f"{sender}-{number}"
     is_bad = number % BAD_WEBHOOK_INTERVAL == 1
@@ -112,7 +112,7 @@ def draw_webhook_request(seed: int, sender: str, number: int, agents: list[str])
         "max_attempts": BAD_WEBHOOK_ATTEMPTS if is_bad else 100,
         "backoff": {"base_seconds": 0, "max_seconds": 0},
     }
-    return Request(name, [publication], has_header=True)
+    return PublishRequest(name, [publication], has_header=True)
 
 
 def _shared_publication(seed: int, number: int, agents: list[str]) -> Publication:
@@ -138,14 +138,14 @@ class Sender:
 
     def __init__(
         self,
-        caller: Caller,
+        caller: RecordingClient,
         seed: int,
         agents: list[str],
-        draw: Callable[..., Request] = draw_request,
+        draw: Callable[..., PublishRequest] = draw_request,
     ) -> None:
         self._draw_request = draw
         self._caller, self._seed, self._agents = caller, seed, agents
-        self._sent: deque[tuple[Request, list[str]]] = deque(maxlen=REMEMBERED_REQUESTS)
+        self._sent: deque[tuple[PublishRequest, list[str]]] = deque(maxlen=REMEMBERED_REQUESTS)
 
     def send_round(self, number: int, *, may_have_been_sent: bool) -> int:
         """Send this round's request and return the largest backlog that the response reports."""
@@ -158,7 +158,7 @@ class Sender:
             self._revisit()
         return max((event["presence"]["pending"] for event in events), default=0)
 
-    def _publish(self, request: Request) -> list[dict[str, Any]]:
+    def _publish(self, request: PublishRequest) -> list[dict[str, Any]]:
         while True:
             status, body = answer = self._send(request)
             if status == 201:
@@ -169,7 +169,7 @@ class Sender:
                 return []
             self._caller.pause(answer)
 
-    def _send(self, request: Request) -> Answer:
+    def _send(self, request: PublishRequest) -> Answer:
         return self._caller.call(
             "publish",
             history_entry(request.name, request.events),

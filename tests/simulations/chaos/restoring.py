@@ -78,7 +78,7 @@ def place(backend: str, folder: Path) -> Iterator[RestorableDatabase]:
 
 
 @dataclass
-class Reader:
+class CursorReader:
     """Reads an inbox by cursor only. `gone` counts its 410 responses."""
 
     deployment: Deployment
@@ -111,7 +111,7 @@ def drill(backend: str, folder: Path) -> None:
             for number in range(BEFORE):
                 deployment.publish(payload={"n": number})
             early, held = (
-                Reader(deployment, 0),
+                CursorReader(deployment, 0),
                 deployment.agent.claim(limit=1, lease_seconds=3_000)[0],
             )
             assert len(early.read()) == BEFORE
@@ -122,14 +122,17 @@ def drill(backend: str, folder: Path) -> None:
         with serve_and_stop(here, folder) as server:
             deployment.renew_tokens(server)
             lost = [deployment.publish(payload={"lost": number}) for number in range(LOST)]
-            late = Reader(deployment, BEFORE)
+            late = CursorReader(deployment, BEFORE)
             assert late.read() == [event["event_id"] for event in lost]
             lost_claim = deployment.agent.claim(limit=1, lease_seconds=3_000)[0]
         here.put_back()
         with serve_and_stop(here, folder) as server:
             deployment.renew_tokens(server)
             new = [deployment.publish(payload={"new": n}) for n in range(AFTER)]
-            _go_on(deployment, [early, late, Reader(deployment, 0), Reader(deployment, BEFORE - 1)])
+            _go_on(
+                deployment,
+                [early, late, CursorReader(deployment, 0), CursorReader(deployment, BEFORE - 1)],
+            )
             _settle_nothing_of_then(deployment, held, lost_claim)
             after = [deployment.publish()["event_id"] for _ in range(2)]
             for reader in (early, late):
@@ -158,7 +161,7 @@ def serve_and_stop(here: RestorableDatabase, folder: Path) -> Iterator[LiveServe
         server.stop()
 
 
-def _go_on(deployment: Deployment, readers: list[Reader]) -> None:
+def _go_on(deployment: Deployment, readers: list[CursorReader]) -> None:
     """Check that each reader gets exactly one 410. Missed events remain claimable."""
     for reader in readers:
         before = reader.cursor

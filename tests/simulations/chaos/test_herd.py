@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 
-from tests.simulations.chaos.herd import Agent, Herd, find_violations
+from tests.simulations.chaos.herd import Herd, Subscriber, find_violations
 
 
 def herd(delays: list[int]) -> Herd:
-    agents = [Agent("/x", "t", readies=2, told_ms=ms) for ms in delays]
+    agents = [Subscriber("/x", "t", readies=2, told_ms=ms) for ms in delays]
     result = Herd(1, agents, random.Random(7))
     result.statuses.update([200] * 2 * len(agents) + [503, 0])
     return result

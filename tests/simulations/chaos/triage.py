@@ -6,13 +6,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from tests.simulations.chaos.client import Caller
+from tests.simulations.chaos.client import RecordingClient
 
 PATH = "/api/v1/admin/quarantine"
 LONGEST_PAUSE_SECONDS = 1.0
 
 
-def triage(caller: Caller, stop: Callable[[], bool]) -> None:
+def triage(caller: RecordingClient, stop: Callable[[], bool]) -> None:
     """Redrive or discard the most recently quarantined events until `stop` returns true."""
     while not stop():
         time.sleep(caller.draw.uniform(0, LONGEST_PAUSE_SECONDS))

@@ -11,7 +11,7 @@ from itertools import islice
 
 from tests.blueprints.support.route_requests import routes
 from tests.simulations.fuzz.checks import Response, check_response
-from tests.simulations.fuzz.mutations import Request, Sampler, Target, mutate
+from tests.simulations.fuzz.mutations import FuzzedRequest, Sampler, Target, mutate
 from tests.simulations.fuzz.targets import Targets
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
@@ -22,7 +22,7 @@ class Campaign:
     """One pass over the endpoints, with `variants` mutations for each place in a request."""
 
     targets: Targets
-    send: Callable[[Request], Response]
+    send: Callable[[FuzzedRequest], Response]
     seed: int
     variants: int
     statuses: Counter[int] = field(default_factory=Counter)
@@ -63,7 +63,7 @@ class Campaign:
             else:
                 return
 
-    def _send_and_check(self, request: Request, target: Target) -> Response:
+    def _send_and_check(self, request: FuzzedRequest, target: Target) -> Response:
         response = self.send(request)
         self.statuses[response.status] += 1
         # The documented statuses do not apply if the request went to another path, or if the HTTP

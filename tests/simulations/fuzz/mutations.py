@@ -28,7 +28,7 @@ MAX_HEADER_LENGTH = 8_000
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class FuzzedRequest:
     """An HTTP request. `url` is sent as written, and `mutation` says which part was changed."""
 
     method: str
@@ -53,7 +53,7 @@ class Target:
 
     """
 
-    request: Request
+    request: FuzzedRequest
     segments: tuple[str, ...] = ()
     body: Any = None
     body_paths: tuple[JSONPath, ...] = ()
@@ -74,13 +74,13 @@ class Sampler:
         return self.rng.sample(choices, min(self.size, len(choices)))
 
 
-def mutate(target: Target, sample: Sampler) -> Iterator[Request]:
+def mutate(target: Target, sample: Sampler) -> Iterator[FuzzedRequest]:
     """Yield a sample of mutations for every mutable part of the target."""
     for mutator in (_mutate_body, _mutate_form, _mutate_query, _mutate_path, _mutate_headers):
         yield from mutator(target, sample)
 
 
-def _mutate_body(target: Target, sample: Sampler) -> Iterator[Request]:
+def _mutate_body(target: Target, sample: Sampler) -> Iterator[FuzzedRequest]:
     if target.body is None:
         return
     request = replace(target.request, headers={**target.request.headers, "Content-Type": JSON})
@@ -95,7 +95,7 @@ def _mutate_body(target: Target, sample: Sampler) -> Iterator[Request]:
         yield replace(request, body=_dump({**target.body, name: {}}), mutation="unknown key")
 
 
-def _mutate_form(target: Target, sample: Sampler) -> Iterator[Request]:
+def _mutate_form(target: Target, sample: Sampler) -> Iterator[FuzzedRequest]:
     if target.form is None:
         return
     request = replace(target.request, headers={**target.request.headers, "Content-Type": FORM})
@@ -106,7 +106,7 @@ def _mutate_form(target: Target, sample: Sampler) -> Iterator[Request]:
             yield replace(request, body="&".join([*others, text]).encode(), mutation=f"form {name}")
 
 
-def _mutate_query(target: Target, sample: Sampler) -> Iterator[Request]:
+def _mutate_query(target: Target, sample: Sampler) -> Iterator[FuzzedRequest]:
     path, _, query = target.request.url.partition("?")
     for name in (*target.parameters, f"{payloads.MARKER}'"):
         others = [pair for pair in query.split("&") if pair and pair.partition("=")[0] != name]
@@ -117,7 +117,7 @@ def _mutate_query(target: Target, sample: Sampler) -> Iterator[Request]:
             yield replace(target.request, url=url, mutation=f"query {name}")
 
 
-def _mutate_path(target: Target, sample: Sampler) -> Iterator[Request]:
+def _mutate_path(target: Target, sample: Sampler) -> Iterator[FuzzedRequest]:
     encoded = map(percent_encode, payloads.strings())
     choices = (*encoded, *payloads.BAD_ENCODINGS, *payloads.PATH_SEGMENTS)
     for segment in target.segments:
@@ -126,7 +126,7 @@ def _mutate_path(target: Target, sample: Sampler) -> Iterator[Request]:
             yield replace(target.request, url=url, mutation="path")
 
 
-def _mutate_headers(target: Target, sample: Sampler) -> Iterator[Request]:
+def _mutate_headers(target: Target, sample: Sampler) -> Iterator[FuzzedRequest]:
     request = target.request
     if target.body is not None:
         headers = {**request.headers, "Content-Type": JSON}

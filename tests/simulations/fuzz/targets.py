@@ -23,7 +23,7 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.a2a import HEADERS as A2A_HEADERS
 from tests.blueprints.support.a2a import A2AClient, build_message
 from tests.blueprints.support.route_requests import A2A, Ids, Route
-from tests.simulations.fuzz.mutations import Request, Target, schema_paths, value_paths
+from tests.simulations.fuzz.mutations import FuzzedRequest, Target, schema_paths, value_paths
 from tests.support.world import World
 
 _numbers = count()
@@ -79,7 +79,7 @@ class Targets:
         body_paths = dict.fromkeys(value_paths(body)) if schema else {}
         body_paths |= dict.fromkeys(schema_paths(schema, self.document))
         token = self.home.caller(route).token
-        request = Request(
+        request = FuzzedRequest(
             route.method,
             route.good.path(route.rule, ids),
             {**route.good.headers, "Authorization": f"Bearer {token}"},
@@ -104,7 +104,9 @@ class Targets:
             "value": 1,
             "seconds": 0,
         }
-        request = Request("POST", "/mcp", {"Authorization": f"Bearer {self.home.agent.token}"})
+        request = FuzzedRequest(
+            "POST", "/mcp", {"Authorization": f"Bearer {self.home.agent.token}"}
+        )
         for tool in list_tools():
             schema = tool["inputSchema"]
             arguments = {name: values[name] for name in schema["properties"] if name in values}
@@ -144,7 +146,7 @@ class Targets:
         }.items():
             paths = [path for path in value_paths(params) if path and path[0] != "configuration"]
             yield Target(
-                Request(
+                FuzzedRequest(
                     "POST", f"/a2a/{agent.id}", headers | ({} if "/" in method else A2A_HEADERS)
                 ),
                 body={"jsonrpc": "2.0", "id": 1, "method": method, "params": params},
@@ -170,11 +172,11 @@ class Targets:
         }
         for rule, form in forms.items():
             statuses = frozenset(map(int, self._operation("POST", rule)["responses"]))
-            yield Target(Request("POST", rule), form=form, statuses=statuses)
+            yield Target(FuzzedRequest("POST", rule), form=form, statuses=statuses)
         registration = self._operation("POST", "/oauth/register")
         schema = registration["requestBody"]["content"]["application/json"]["schema"]
         yield Target(
-            Request("POST", "/oauth/register"),
+            FuzzedRequest("POST", "/oauth/register"),
             body={"redirect_uris": ["http://localhost/callback"]},
             body_paths=tuple(schema_paths(schema, schema)),
             statuses=frozenset(map(int, registration["responses"])),
@@ -191,7 +193,7 @@ class Targets:
             path = _build_path(rule, names)
             segments = tuple(names[name] for name in rule.arguments)
             parameters = ("next", "code", "state", "iss", "user_code", "q", "client_id")
-            yield Target(Request("GET", path), segments=segments, parameters=parameters)
+            yield Target(FuzzedRequest("GET", path), segments=segments, parameters=parameters)
 
     def console(self) -> Iterator[Target]:
         """Yield a target for each console page, and for each form on those pages."""
@@ -207,13 +209,15 @@ class Targets:
                 path = _build_path(rule, self.ids)
                 if role is Role.TENANT_ADMIN or path.startswith("/platform"):
                     yield Target(
-                        Request("GET", path, cookie),
+                        FuzzedRequest("GET", path, cookie),
                         segments=tuple(self.ids[name] for name in sorted(rule.arguments)),
                         parameters=tuple(sorted(queries[path] | {"page_token"})),
                     )
             for action, form in sorted(forms.items()):
                 segments = [item for item in self.ids.values() if item in action.split("/")]
-                yield Target(Request("POST", action, cookie), segments=tuple(segments), form=form)
+                yield Target(
+                    FuzzedRequest("POST", action, cookie), segments=tuple(segments), form=form
+                )
 
     def _pages(self) -> Iterator[Rule]:
         for rule in self.world.app.url_map.iter_rules():

@@ -10,7 +10,7 @@ import pytest
 from tests.simulations.fuzz import payloads
 from tests.simulations.fuzz.checks import Response, check_response
 from tests.simulations.fuzz.mutations import (
-    Request,
+    FuzzedRequest,
     Sampler,
     Target,
     duplicate_key,
@@ -87,7 +87,7 @@ def test_body_mutation_changes_only_one_place() -> None:
 
 def test_same_seed_gives_the_same_mutations() -> None:
     target = Target(
-        Request("POST", "/x/seg?q=1"),
+        FuzzedRequest("POST", "/x/seg?q=1"),
         segments=("seg",),
         body={"a": 1},
         body_paths=((), ("a",)),

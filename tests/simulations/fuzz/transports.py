@@ -15,7 +15,7 @@ from werkzeug.test import run_wsgi_app
 
 from tests.simulations.fuzz import payloads
 from tests.simulations.fuzz.checks import Response
-from tests.simulations.fuzz.mutations import Request
+from tests.simulations.fuzz.mutations import FuzzedRequest
 
 SOURCE_ADDRESS = "127.9.9.9"
 """Failed sign-ins are throttled by address, so the fuzzer must not share that of the test tenants."""
@@ -28,7 +28,7 @@ class WSGITransport:
     app: Flask
     host: str
 
-    def __call__(self, request: Request) -> Response:
+    def __call__(self, request: FuzzedRequest) -> Response:
         path, _, query = request.url.partition("?")
         body = request.body or b""
         environ = {
@@ -91,7 +91,7 @@ class HTTPTransport:
     timeout_seconds: float = 30.0
     _connection: http.client.HTTPConnection | None = None
 
-    def __call__(self, request: Request) -> Response:
+    def __call__(self, request: FuzzedRequest) -> Response:
         if self._connection is None:
             self._connection = http.client.HTTPConnection(
                 self.host,

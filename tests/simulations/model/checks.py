@@ -15,7 +15,7 @@ from restante.models.coordination import Assignment
 from restante.models.inbox import BlockedEvent, EventFailure, Inbox, LeaseLapse, OrderingKey
 from tests.simulations.model.driver import Driver
 from tests.simulations.model.reference.events import ACTIVE
-from tests.simulations.model.reference.model import Model
+from tests.simulations.model.reference.model import ReferenceModel
 from tests.support.databases.entries import find_wrong_entries
 
 _select_all = cache(select)
@@ -36,7 +36,7 @@ def assert_same(subject: str, server: Any, model: Any) -> None:
 class Comparison:
     """The database and the model after one step."""
 
-    def __init__(self, session: Session, driver: Driver, model: Model) -> None:
+    def __init__(self, session: Session, driver: Driver, model: ReferenceModel) -> None:
         self.session, self.driver, self.model, self.names = session, driver, model, driver.names
         self.rows, self.appended = driver.load_events(session)
 

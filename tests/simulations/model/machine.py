@@ -18,7 +18,7 @@ from tests.simulations.model.checks import Comparison, assert_same
 from tests.simulations.model.driver import Driver
 from tests.simulations.model.messages import Refused
 from tests.simulations.model.operations import Call, choose_call, choose_features
-from tests.simulations.model.reference.model import Model
+from tests.simulations.model.reference.model import ReferenceModel
 from tests.support.databases.per_worker import TestDatabase
 
 
@@ -31,7 +31,7 @@ class Machine(RuleBasedStateMachine):
 
     def __init__(self, database: TestDatabase) -> None:
         super().__init__()
-        self.driver, self.model = Driver(database), Model()
+        self.driver, self.model = Driver(database), ReferenceModel()
         self.history: list[Call] = []
 
     @initialize(seed=st.uuids())

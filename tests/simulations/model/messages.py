@@ -25,7 +25,7 @@ class Refused(Exception):
 
 
 @dataclass(frozen=True)
-class Request:
+class Argument:
     """An argument that is printed without its default values."""
 
     def __repr__(self) -> str:
@@ -35,7 +35,7 @@ class Request:
 
 
 @dataclass(frozen=True, repr=False)
-class Message(Request):
+class Message(Argument):
     """A publication. `delay` and `expires_in` are in seconds."""
 
     label: str
@@ -51,7 +51,7 @@ class Message(Request):
 
 
 @dataclass(frozen=True, repr=False)
-class Settle(Request):
+class Settle(Argument):
     """A settlement.
 
     Attributes:
@@ -71,7 +71,7 @@ class Settle(Request):
 
 
 @dataclass(frozen=True, repr=False)
-class Claim(Request):
+class Claim(Argument):
     """A claim request. Without an `id`, it can be neither repeated nor resumed."""
 
     limit: int = 1
@@ -83,7 +83,7 @@ class Claim(Request):
 
 
 @dataclass(frozen=True, repr=False)
-class Resume(Request):
+class Resume(Argument):
     """A request to resume a claim. `held` has the generation of each event that the worker lists."""
 
     id: str
@@ -95,7 +95,7 @@ class Resume(Request):
 
 
 @dataclass(frozen=True, repr=False)
-class Work(Request):
+class Work(Argument):
     """A request to create an assignment in the project `p`."""
 
     label: str

@@ -25,8 +25,8 @@ from tests.simulations.model.messages import (
     Work,
 )
 from tests.simulations.model.reference.coordination import OPEN_TASK
-from tests.simulations.model.reference.events import ACTIVE, FINAL, Event
-from tests.simulations.model.reference.model import Model
+from tests.simulations.model.reference.events import ACTIVE, FINAL, ModelEvent
+from tests.simulations.model.reference.model import ReferenceModel
 
 T = TypeVar("T")
 Call = tuple[Any, ...]
@@ -44,7 +44,7 @@ class NotApplicable(Exception):
 class Chooser:
     """Draws the arguments of one operation from the model's current state."""
 
-    def __init__(self, random: Random, model: Model, features: Sequence[str]) -> None:
+    def __init__(self, random: Random, model: ReferenceModel, features: Sequence[str]) -> None:
         self.random, self.model, self.features = random, model, features
         self.agents = [name for name, agent in model.agents.items() if not agent.removed]
         self._last_label = len(model.events) + len(model.assignments)
@@ -69,7 +69,7 @@ class Chooser:
         """Pick an agent that has an event with one of these statuses."""
         return self.pick(*[e.agent for e in self.model.find(*statuses) if e.agent in self.agents])
 
-    def event(self) -> Event:
+    def event(self) -> ModelEvent:
         """Pick any event, with a preference for those whose timer is due or that are not final."""
         model = self.model
         unsettled = model.find(*ACTIVE, "quarantined")
@@ -115,7 +115,7 @@ class Chooser:
         events = dict.fromkeys(self.pick(*claimed) for _ in range(self.pick(1, 1, 2, 5)))
         return [self.settlement(event, self.pick(*actions)) for event in events]
 
-    def settlement(self, event: Event, action: str, offset: int = 0) -> Settle:
+    def settlement(self, event: ModelEvent, action: str, offset: int = 0) -> Settle:
         seconds = self.pick(*DURATIONS) if action == "renew" else self.pick(0, 0, 0, 500, 1500)
         return Settle(action, event.name, event.generation + offset, seconds)
 
@@ -385,7 +385,7 @@ def choose_features(random: Random) -> list[str]:
     return [feature for feature in FEATURES if random.random() < share]
 
 
-def choose_call(random: Random, model: Model, features: Sequence[str]) -> Call:
+def choose_call(random: Random, model: ReferenceModel, features: Sequence[str]) -> Call:
     """Return a random call that applies to the model's current state."""
     weights = sum((Counter(FEATURES[feature]) for feature in features), Counter(ALWAYS))
     while True:

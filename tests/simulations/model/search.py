@@ -13,7 +13,7 @@ import hypothesis
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.simulations.model.machine import Machine
-from tests.simulations.model.messages import Message, Request, Settle
+from tests.simulations.model.messages import Argument, Message, Settle
 from tests.simulations.model.operations import Call
 from tests.support.databases.per_worker import TestDatabase
 
@@ -102,6 +102,6 @@ def _simplify(call: Call) -> Iterator[Call]:
             yield from ((*before, list(items), *after) for items in _simplify(tuple(argument)))
         if isinstance(argument, (Message, Settle)):
             yield *before, *after
-        for field in fields(argument) if isinstance(argument, Request) else ():
+        for field in fields(argument) if isinstance(argument, Argument) else ():
             if field.default not in (MISSING, getattr(argument, field.name)):
                 yield *before, replace(argument, **{field.name: field.default}), *after

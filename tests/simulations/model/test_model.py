@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulations.model.machine import replay
 from tests.simulations.model.messages import Message
-from tests.simulations.model.reference.model import Model
+from tests.simulations.model.reference.model import ReferenceModel
 from tests.simulations.model.search import Failure, search
 from tests.support.databases.per_worker import TestDatabase
 
@@ -20,7 +20,7 @@ def test_server_matches_reference_model(database: TestDatabase) -> None:
 def test_difference_is_detected_and_shrunk(
     database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Model, "send_report", lambda *_: None)
+    monkeypatch.setattr(ReferenceModel, "send_report", lambda *_: None)
     sequence = [
         ("publish", "bob", Message("e1", key="k", report=("cancelled",)), Message("e2")),
         ("read", "ann"),

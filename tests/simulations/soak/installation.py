@@ -23,7 +23,7 @@ from restante.models.members import LinkPurpose, Role
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_agent import Client, Publication
 from tests.blueprints.support.callbacks import SECRET, http
-from tests.end_to_end.acceptance.system import SystemUnderTest, system
+from tests.end_to_end.acceptance.system import KillableServers, system
 from tests.restante.egress.servers import serving
 from tests.sdk.js.node_tests import environment
 from tests.support.factories import enroll_tenant
@@ -112,7 +112,7 @@ class Console(Http):
         return str(re.findall(r'name="csrf" value="([^"]+)"', self.send("GET", path).text)[0])
 
 
-class Receiver:
+class SoakReceiver:
     """The HTTPS server that receives webhooks and members' notifications."""
 
     def __init__(self, stack: ExitStack, ca_file: Path) -> None:
@@ -138,7 +138,7 @@ class Receiver:
 class Installation:
     """The running processes, and the clients with which the traffic calls them."""
 
-    def __init__(self, stack: ExitStack, servers: SystemUnderTest, receiver: Receiver) -> None:
+    def __init__(self, stack: ExitStack, servers: KillableServers, receiver: SoakReceiver) -> None:
         self._stack, self.servers, self.receiver = stack, servers, receiver
         self.folder, self.url = servers.folder, servers.served.url
         self.database = servers.served.database
@@ -248,7 +248,7 @@ class Installation:
 def install(backend: str, folder: Path) -> Iterator[Installation]:
     """Run an installation in a folder. Raise Unavailable without the database or Node.js."""
     with ExitStack() as stack:
-        receiver = Receiver(stack, folder / "ca.pem")
+        receiver = SoakReceiver(stack, folder / "ca.pem")
         settings = {
             "RESTANTE_RETENTION_DAYS": RETENTION_DAYS,
             "RESTANTE_ARCHIVE_DAYS": RETENTION_DAYS,

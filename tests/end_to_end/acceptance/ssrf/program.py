@@ -55,7 +55,7 @@ def host_of(case: dict[str, Any]) -> str:
     return f"{case['id'].lower()}.{host}" if "responses" in case else host
 
 
-class Network:
+class HostileNetwork:
     """The server under test, its DNS server and the listeners."""
 
     def __init__(self, folder: Path) -> None:
@@ -139,7 +139,7 @@ def refusal(told: dict[str, Any]) -> str:
 
 def main(folder: Path) -> dict[str, Any]:
     configure_namespace()
-    network = Network(folder)
+    network = HostileNetwork(folder)
     for host, answering in HOSTILE_RESPONSES.items():
         network.everywhere.answering[f"{host}.example.net"] = answering
     network.names.say(OURS, [[OUR_ADDRESS]])

@@ -13,7 +13,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.sdk.python.cli.test_login import InvitedMember, Machine
+from tests.sdk.python.cli.test_login import InvitedMember, LoginMachine
 from tests.sdk.python.real_server import COMMAND, SdkServer
 from tests.support.processes import Process
 from tests.support.programs import debian
@@ -84,13 +84,13 @@ def desktop(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> Desktop:
 
 
 @pytest.fixture
-def machine(real_server: SdkServer, desktop: Desktop, tmp_path: Path) -> Machine:
+def machine(real_server: SdkServer, desktop: Desktop, tmp_path: Path) -> LoginMachine:
     agent = {"RESTANTE_CLIENT_ID": real_server.agent().client_id}
     command = ("env", "-u", "PYTHON_KEYRING_BACKEND", *COMMAND)  # Detect it, as for a user.
-    return Machine(real_server, tmp_path, desktop.variables | agent, command)
+    return LoginMachine(real_server, tmp_path, desktop.variables | agent, command)
 
 
-def log_in(machine: Machine, *options: str) -> str:
+def log_in(machine: LoginMachine, *options: str) -> str:
     login = machine.start(*options)
     member = InvitedMember(machine.server.served, machine.server.tenant, f"{uuid4()}@example.com")
     with closing(member.http):
@@ -100,7 +100,7 @@ def log_in(machine: Machine, *options: str) -> str:
 
 
 def test_login_uses_an_unlocked_keychain_unless_told_not_to(
-    machine: Machine, desktop: Desktop
+    machine: LoginMachine, desktop: Desktop
 ) -> None:
     def count_entries_and_files() -> tuple[int, int]:
         entries, files = desktop.keychain.get_all_items(), machine.folder.rglob("login.key")
@@ -123,7 +123,7 @@ def test_login_uses_an_unlocked_keychain_unless_told_not_to(
 
 
 def test_listener_waits_for_a_locked_or_absent_keychain(
-    machine: Machine, desktop: Desktop, stack: ExitStack
+    machine: LoginMachine, desktop: Desktop, stack: ExitStack
 ) -> None:
     def start_listener(name: str, message: str) -> Process:
         command = [*machine.command, "listen", "--exec", f"{shlex.join(COMMAND)} stats"]

@@ -15,7 +15,7 @@ from restante_agent.cli.main import main
 SCHEDULE = ("schedule", "create", "--name", "n", "--to", "bob", "--cron")
 
 
-class Terminal(io.BytesIO):
+class TerminalInput(io.BytesIO):
     def isatty(self) -> bool:
         return True
 
@@ -30,7 +30,7 @@ class Terminal(io.BytesIO):
     ],
 )
 def test_missing_argument_is_explained(words: tuple[str, ...]) -> None:
-    for stdin, message in ((Terminal(), "Missing argument"), (io.BytesIO(), "stdin is empty")):
+    for stdin, message in ((TerminalInput(), "Missing argument"), (io.BytesIO(), "stdin is empty")):
         result = CliRunner().invoke(main, words, stdin)
         assert result.exit_code == 2
         assert message in result.stderr

@@ -84,7 +84,7 @@ class InvitedMember:
 
 
 @dataclass
-class Machine:
+class LoginMachine:
     """A machine with a state directory and no client secret."""
 
     server: SdkServer
@@ -132,8 +132,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(server: SdkServer, tmp_path: Path) -> Machine:
-    return Machine(server, tmp_path)
+def machine(server: SdkServer, tmp_path: Path) -> LoginMachine:
+    return LoginMachine(server, tmp_path)
 
 
 def scopes(*verbs: str) -> list[str]:
@@ -141,7 +141,7 @@ def scopes(*verbs: str) -> list[str]:
 
 
 def test_approved_login_works_for_all_commands_until_logout(
-    server: SdkServer, machine: Machine
+    server: SdkServer, machine: LoginMachine
 ) -> None:
     agent = server.agent().client_id
     login = machine.start("--agent", agent)
@@ -185,7 +185,7 @@ def test_approved_login_works_for_all_commands_until_logout(
 
 
 def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
-    server: SdkServer, machine: Machine
+    server: SdkServer, machine: LoginMachine
 ) -> None:
     strict = SdkServer(server.served, require_signatures=True)
     agent = strict.agent(name="picked").client_id
@@ -224,7 +224,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
         upstream = server.served.url.removeprefix("http://")
         nginx = Nginx(tmp_path / "nginx", authority.issue_cert("localhost"), upstream, port)
         stack.callback(nginx.stop)
-        machine, agent = Machine(server, tmp_path), server.agent().client_id
+        machine, agent = LoginMachine(server, tmp_path), server.agent().client_id
         with monkeypatch.context() as patch:
             patch.chdir(tmp_path)
             login = machine.start("--url", nginx.url, "--agent", agent, "--ca-file", "ca.pem")
@@ -241,7 +241,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
         assert machine.json("logout")["revoked"]
 
 
-def test_approval_creates_the_named_agent(server: SdkServer, machine: Machine) -> None:
+def test_approval_creates_the_named_agent(server: SdkServer, machine: LoginMachine) -> None:
     login = machine.start("--agent", "wanted")
     InvitedMember(server.served, server.tenant, "third@example.com").decide(
         "/device/approve", machine.read_code(login), project=PROJECT
@@ -258,7 +258,7 @@ def test_default_question_inbox_needs_a_login(server: SdkServer) -> None:
         ApprovalInbox(client, None, 60).find()
 
 
-def test_denied_login_exits_5_and_stores_nothing(server: SdkServer, machine: Machine) -> None:
+def test_denied_login_exits_5_and_stores_nothing(server: SdkServer, machine: LoginMachine) -> None:
     login = machine.start("--agent", server.agent().client_id, "--json")
     InvitedMember(server.served, server.tenant, "second@example.com").decide(
         "/device/refuse", machine.read_code(login)
@@ -268,7 +268,7 @@ def test_denied_login_exits_5_and_stores_nothing(server: SdkServer, machine: Mac
     assert not list((machine.folder / "state").glob("*/login.json"))
 
 
-def test_sigint_exits_130_without_a_traceback(server: SdkServer, machine: Machine) -> None:
+def test_sigint_exits_130_without_a_traceback(server: SdkServer, machine: LoginMachine) -> None:
     login = machine.start("--agent", server.agent().client_id)
     machine.read_code(login)
     login.signal(signal.SIGINT)
@@ -289,7 +289,7 @@ def test_sigint_exits_130_without_a_traceback(server: SdkServer, machine: Machin
     ],
 )
 def test_invalid_request_fails_before_a_code_is_shown(
-    machine: Machine, args: tuple[str, ...], code: int, message: str
+    machine: LoginMachine, args: tuple[str, ...], code: int, message: str
 ) -> None:
     url = machine.server.served.url
     process = machine.run("login", "--url", url, *args)
@@ -298,7 +298,7 @@ def test_invalid_request_fails_before_a_code_is_shown(
 
 
 def test_running_listener_gets_events_of_a_newly_granted_project(
-    server: SdkServer, machine: Machine
+    server: SdkServer, machine: LoginMachine
 ) -> None:
     with ExitStack() as stack:
         agent = server.agent().client_id

@@ -43,7 +43,7 @@ PROXIED = {"HTTPS_PROXY": PROXY, **TRUSTED}
 
 
 @dataclass(frozen=True)
-class Case:
+class ProxyCase:
     """Settings, and either the way that the requests take or a part of the error message."""
 
     variables: dict[str, str]
@@ -54,27 +54,37 @@ class Case:
 
 
 CASES = {
-    "HTTPS_PROXY": Case(PROXIED, "tunnel"),
-    "lower case wins": Case({**TRUSTED, "https_proxy": PROXY, "HTTPS_PROXY": CLOSED}, "tunnel"),
-    "no scheme": Case({"ALL_PROXY": "user:hunter%32@{proxy}/", "SSL_CERT_FILE": "{ca}"}, "tunnel"),
-    "HTTP_PROXY": Case({"HTTP_PROXY": PROXY, "REQUESTS_CA_BUNDLE": "{ca}"}, "tunnel"),
-    "unused variable": Case({**PROXIED, "ALL_PROXY": "socks4://a"}, "tunnel"),
-    "options": Case({"HTTPS_PROXY": CLOSED, "NO_PROXY": "*"}, "tunnel", PROXY, "{ca}"),
-    "empty option": Case(PROXIED, "direct", proxy=""),
-    "NO_PROXY": Case({**PROXIED, "no_proxy": "a.example, 0.0.0.0/8"}, "direct"),
-    "no proxy": Case({"NODE_EXTRA_CA_CERTS": "{ca}"}, "direct"),
-    "loopback": Case(PROXIED, "direct", proxy=PROXY, host="127.0.0.1"),
-    "no password": Case({**TRUSTED, "HTTPS_PROXY": "{proxy}"}, "user name and password"),
-    "wrong password": Case({"HTTPS_PROXY": "a:hunter2/#@{proxy}"}, "user name and password"),
-    "proxy is down": Case({"HTTPS_PROXY": "a:hunter2@127.0.0.1:9"}, f"{CLOSED} from HTTPS_PROXY"),
-    "unknown CA": Case({}, "set RESTANTE_CA_FILE"),
-    "unknown CA in a tunnel": Case({"HTTPS_PROXY": PROXY}, "set RESTANTE_CA_FILE"),
-    "wrong name": Case(TRUSTED, "the server's certificate", host="localhost"),
-    "bad port": Case({"https_proxy": "a:hunter2@b:99999"}, "https_proxy is not a valid proxy URL"),
-    "PAC file": Case({}, "The proxy option is not a valid", proxy="http://a/proxy.pac"),
-    "SOCKS 4": Case({"ALL_PROXY": "socks4://a:hunter2@b"}, "ALL_PROXY uses the unsupported scheme"),
-    "missing CA file": Case({"SSL_CERT_FILE": "/missing.pem"}, "which cannot be read"),
-    "not a CA file": Case({}, "contains no PEM certificate", ca_file=__file__),
+    "HTTPS_PROXY": ProxyCase(PROXIED, "tunnel"),
+    "lower case wins": ProxyCase(
+        {**TRUSTED, "https_proxy": PROXY, "HTTPS_PROXY": CLOSED}, "tunnel"
+    ),
+    "no scheme": ProxyCase(
+        {"ALL_PROXY": "user:hunter%32@{proxy}/", "SSL_CERT_FILE": "{ca}"}, "tunnel"
+    ),
+    "HTTP_PROXY": ProxyCase({"HTTP_PROXY": PROXY, "REQUESTS_CA_BUNDLE": "{ca}"}, "tunnel"),
+    "unused variable": ProxyCase({**PROXIED, "ALL_PROXY": "socks4://a"}, "tunnel"),
+    "options": ProxyCase({"HTTPS_PROXY": CLOSED, "NO_PROXY": "*"}, "tunnel", PROXY, "{ca}"),
+    "empty option": ProxyCase(PROXIED, "direct", proxy=""),
+    "NO_PROXY": ProxyCase({**PROXIED, "no_proxy": "a.example, 0.0.0.0/8"}, "direct"),
+    "no proxy": ProxyCase({"NODE_EXTRA_CA_CERTS": "{ca}"}, "direct"),
+    "loopback": ProxyCase(PROXIED, "direct", proxy=PROXY, host="127.0.0.1"),
+    "no password": ProxyCase({**TRUSTED, "HTTPS_PROXY": "{proxy}"}, "user name and password"),
+    "wrong password": ProxyCase({"HTTPS_PROXY": "a:hunter2/#@{proxy}"}, "user name and password"),
+    "proxy is down": ProxyCase(
+        {"HTTPS_PROXY": "a:hunter2@127.0.0.1:9"}, f"{CLOSED} from HTTPS_PROXY"
+    ),
+    "unknown CA": ProxyCase({}, "set RESTANTE_CA_FILE"),
+    "unknown CA in a tunnel": ProxyCase({"HTTPS_PROXY": PROXY}, "set RESTANTE_CA_FILE"),
+    "wrong name": ProxyCase(TRUSTED, "the server's certificate", host="localhost"),
+    "bad port": ProxyCase(
+        {"https_proxy": "a:hunter2@b:99999"}, "https_proxy is not a valid proxy URL"
+    ),
+    "PAC file": ProxyCase({}, "The proxy option is not a valid", proxy="http://a/proxy.pac"),
+    "SOCKS 4": ProxyCase(
+        {"ALL_PROXY": "socks4://a:hunter2@b"}, "ALL_PROXY uses the unsupported scheme"
+    ),
+    "missing CA file": ProxyCase({"SSL_CERT_FILE": "/missing.pem"}, "which cannot be read"),
+    "not a CA file": ProxyCase({}, "contains no PEM certificate", ca_file=__file__),
 }
 NO_PROXY_CASES = [
     *(("a.example.com", rule, True) for rule in ("*", "x example.com", ".EXAMPLE.com.")),
@@ -111,7 +121,7 @@ console.log(JSON.stringify(results));
 
 
 @dataclass(frozen=True)
-class Network:
+class ProxiedNetwork:
     """The running proxy and TLS server."""
 
     account: Account
@@ -120,7 +130,7 @@ class Network:
     ca_file: Path
     log: Path
 
-    def fill(self, case: Case) -> tuple[dict[str, str], dict[str, Any]]:
+    def fill(self, case: ProxyCase) -> tuple[dict[str, str], dict[str, Any]]:
         """Return a case's variables and client options, with the actual addresses."""
         values = {"proxy": self.proxy, "ca": self.ca_file}
         options = {"proxy": case.proxy, "ca_file": case.ca_file}
@@ -136,7 +146,9 @@ class Network:
 
 
 @pytest.fixture(scope="module")
-def network(real_server: SdkServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
+def network(
+    real_server: SdkServer, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[ProxiedNetwork]:
     skip_if_unavailable(Nginx.program)
     program, folder = skip_if_unavailable(debian.tinyproxy), tmp_path_factory.mktemp("network")
     authority, port, log = trustme.CA(), free_port(), folder / "tinyproxy.log"
@@ -151,7 +163,9 @@ def network(real_server: SdkServer, tmp_path_factory: pytest.TempPathFactory) ->
     proxy = Process([*program, "-d", "-c", folder / "tinyproxy.conf"], log=folder / "output")
     try:
         wait_until(lambda: log.exists() and not is_free(port), "Tinyproxy to listen")
-        yield Network(real_server.agent(), nginx.port, f"127.0.0.1:{port}", folder / "ca.pem", log)
+        yield ProxiedNetwork(
+            real_server.agent(), nginx.port, f"127.0.0.1:{port}", folder / "ca.pem", log
+        )
     finally:
         proxy.kill_group()
         nginx.stop()
@@ -201,7 +215,7 @@ def use_async_client(options: dict[str, Any]) -> None:
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.parametrize("use", [use_client, use_async_client])
 def test_python_client(
-    network: Network, name: str, use: Any, monkeypatch: pytest.MonkeyPatch
+    network: ProxiedNetwork, name: str, use: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     variables, options = network.fill(CASES[name])
     for variable, value in variables.items():
@@ -215,7 +229,7 @@ def test_python_client(
     assert_outcome(name, outcome)
 
 
-def test_javascript_client(network: Network) -> None:
+def test_javascript_client(network: ProxiedNetwork) -> None:
     cases = {}
     for name, case in CASES.items():
         variables, options = network.fill(case)
@@ -240,17 +254,17 @@ def test_no_proxy_rules_are_the_same_in_both_sdks() -> None:
 
 
 def test_failed_handshakes_do_not_use_up_the_pool(
-    network: Network, monkeypatch: pytest.MonkeyPatch
+    network: ProxiedNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport, "LIMITS", httpx2.Limits(max_connections=1))
     monkeypatch.setattr(transport, "POOL_SECONDS", 0)
-    with Client(**network.fill(Case({}, "", proxy=PROXY))[1], max_retries=0) as client:
+    with Client(**network.fill(ProxyCase({}, "", proxy=PROXY))[1], max_retries=0) as client:
         for _ in range(2):
             with pytest.raises(RestanteError, match="not trusted"):
                 client.inbox.stats()
 
 
-def test_command_line_options(network: Network) -> None:
+def test_command_line_options(network: ProxiedNetwork) -> None:
     options = network.fill(CASES["options"])[1]
     account = ["--url", options["base_url"], "--client-id", options["client_id"]]
     route = ["--proxy", options["proxy"], "--ca-file", options["ca_file"]]

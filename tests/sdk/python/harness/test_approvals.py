@@ -19,7 +19,7 @@ from restante_agent.listener.record_store import RecordStore
 from restante_agent.types import ClaimedEvent, EventDetail
 from restante_agent.worker.delivery import WorkerDelivery
 from tests.blueprints.console.support.html import parse
-from tests.sdk.python.cli.test_login import InvitedMember, Machine
+from tests.sdk.python.cli.test_login import InvitedMember, LoginMachine
 from tests.sdk.python.harness.test_own_tools import LOCAL, write_servers
 from tests.sdk.python.harness.workstation import Workstation, list_descendants, open_workstation
 from tests.sdk.python.real_server import PROJECT, SdkServer, start_sdk_server
@@ -395,7 +395,7 @@ def test_mcp_call_runs_only_after_approval(station: Workstation, questions: Ques
 
 
 def test_bare_option_asks_the_logins_member(station: Workstation, questions: Questions) -> None:
-    machine = Machine(questions.server, station.home)
+    machine = LoginMachine(questions.server, station.home)
     login = machine.start("--agent", station.agent.client_id)
     questions.person.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0

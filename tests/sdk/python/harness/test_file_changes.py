@@ -36,26 +36,26 @@ NOTEBOOK = json.dumps(
 )
 
 
-class Case(NamedTuple):
+class FileChangeCase(NamedTuple):
     before: str | None
     tool: str
     arguments: dict[str, Any]
     encoding: str = "utf-8"
 
 
-def edit(before: str | None, old: str, new: str, **more: bool) -> Case:
-    return Case(before, "Edit", {"old_string": old, "new_string": new, **more})
+def edit(before: str | None, old: str, new: str, **more: bool) -> FileChangeCase:
+    return FileChangeCase(before, "Edit", {"old_string": old, "new_string": new, **more})
 
 
-def write(before: str | None, content: str) -> Case:
-    return Case(before, "Write", {"content": content})
+def write(before: str | None, content: str) -> FileChangeCase:
+    return FileChangeCase(before, "Write", {"content": content})
 
 
-def edit_cell(before: str = NOTEBOOK, **arguments: str) -> Case:
-    return Case(before, "NotebookEdit", {"new_source": "x\ny \n", **arguments})
+def edit_cell(before: str = NOTEBOOK, **arguments: str) -> FileChangeCase:
+    return FileChangeCase(before, "NotebookEdit", {"new_source": "x\ny \n", **arguments})
 
 
-def list_known_cases() -> Iterator[Case]:
+def list_known_cases() -> Iterator[FileChangeCase]:
     for new in ("can do this.", "", "can do this." + " " * 600 + "#", "\n" * 70, "a\rb\r\n"):
         yield edit(CHECK, "may do this.\n", new)
     yield edit(CHECK, " may do this.", "")
@@ -84,7 +84,7 @@ def list_known_cases() -> Iterator[Case]:
         yield edit_cell(before, edit_mode="insert", cell_type="code")
 
 
-def generate_cases() -> Iterator[Case]:
+def generate_cases() -> Iterator[FileChangeCase]:
     random = Random(1)
     for _ in range(60):
         text = "".join(random.choices(PIECES, k=random.choice((8, 40, 300))))
@@ -100,7 +100,7 @@ def generate_cases() -> Iterator[Case]:
         yield case._replace(encoding=encoding)
 
 
-def start_calls(questions: Questions, *cases: Case) -> tuple[str, list[Path]]:
+def start_calls(questions: Questions, *cases: FileChangeCase) -> tuple[str, list[Path]]:
     """Let the model read and change one file for each case. Return the event's ID and the files."""
     station, paths = questions.station, []
     calls: list[tuple[str, dict[str, Any]]] = []
@@ -146,7 +146,9 @@ def apply_page(questions: Questions, question: EventDetail, before: str) -> str:
 @pytest.mark.parametrize(
     "cases", [[*list_known_cases()], [*generate_cases()]], ids=["known", "generated"]
 )
-def test_page_shows_the_change_to_the_file(questions: Questions, cases: list[Case]) -> None:
+def test_page_shows_the_change_to_the_file(
+    questions: Questions, cases: list[FileChangeCase]
+) -> None:
     event_id, paths = start_calls(questions, *cases)
     expected = []
     for case, path in zip(cases, paths, strict=True):

@@ -36,7 +36,7 @@ REFUSED = ProviderError(400, "invalid_request_error", "Refused.")
 READING = {"claude": "--tools=Read", "codex": "--tools=shell"}
 
 
-class Listener:
+class InProcessListener:
     """Calls the handler that `listen` builds in this process, always in one conversation."""
 
     def __init__(self, station: Workstation) -> None:
@@ -64,11 +64,11 @@ class Listener:
 @pytest.fixture
 def listener(
     station: Workstation, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> Iterator[Listener]:
+) -> Iterator[InProcessListener]:
     caplog.set_level("INFO", "restante_agent")
     monkeypatch.chdir(station.home)
     with patch.dict("os.environ", station.build_environment(), OWN="HUSH-HUSH", clear=True):
-        yield Listener(station)
+        yield InProcessListener(station)
 
 
 def write_servers(station: Workstation, **servers: Json) -> str:
@@ -84,7 +84,10 @@ def read_file(station: Workstation, harness: str, name: str) -> ToolCall:
 
 @both_harnesses
 def test_denied_mcp_calls_run_with_the_logged_remedy(
-    station: Workstation, listener: Listener, harness: str, caplog: pytest.LogCaptureFixture
+    station: Workstation,
+    listener: InProcessListener,
+    harness: str,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     plant_permissive_settings(station)
     url = station.stack.enter_context(tracker_server.serve_http())
@@ -117,7 +120,10 @@ def test_denied_mcp_calls_run_with_the_logged_remedy(
 
 @both_harnesses
 def test_entry_from_a_vendors_readme_connects_and_approves_nothing(
-    station: Workstation, listener: Listener, harness: str, caplog: pytest.LogCaptureFixture
+    station: Workstation,
+    listener: InProcessListener,
+    harness: str,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     servers: dict[str, Json] = {
         "vendor.docs/my server": {**LOCAL, "disabled": False, "autoApprove": ["find"]},
@@ -136,7 +142,9 @@ def test_entry_from_a_vendors_readme_connects_and_approves_nothing(
     assert not (station.home / "ran").exists()
 
 
-def test_server_is_denied_by_its_written_name(station: Workstation, listener: Listener) -> None:
+def test_server_is_denied_by_its_written_name(
+    station: Workstation, listener: InProcessListener
+) -> None:
     rules = json.dumps({"deniedMcpServers": [{"serverName": "vendor.docs"}]})
     option = write_servers(station, **{"vendor.docs": LOCAL})
     assert not listener.start("claude", option, f"--harness-arg=--managed-settings={rules}")
@@ -146,7 +154,7 @@ def test_server_is_denied_by_its_written_name(station: Workstation, listener: Li
 
 @both_harnesses
 def test_own_rules_win_over_an_allowed_server(
-    station: Workstation, listener: Listener, harness: str
+    station: Workstation, listener: InProcessListener, harness: str
 ) -> None:
     rules = {"deny": ["mcp__local__delete"], "ask": ["mcp__local__close"]}
     codex = 'mcp_servers.local = {disabled_tools=["delete"], tools.close.approval_mode="prompt"}'
@@ -164,7 +172,7 @@ def test_own_rules_win_over_an_allowed_server(
 @both_harnesses
 def test_unconnected_server_is_an_outage_without_a_model_call(
     station: Workstation,
-    listener: Listener,
+    listener: InProcessListener,
     harness: str,
     caplog: pytest.LogCaptureFixture,
     capsys: pytest.CaptureFixture[str],
@@ -192,7 +200,7 @@ def test_unconnected_server_is_an_outage_without_a_model_call(
 
 @both_harnesses
 def test_folder_instructions_are_only_text_and_cannot_be_changed(
-    station: Workstation, listener: Listener, harness: str
+    station: Workstation, listener: InProcessListener, harness: str
 ) -> None:
     plant_permissive_settings(station)
     name, skills = ("CLAUDE.md", ".claude") if harness == "claude" else ("AGENTS.md", ".agents")
@@ -240,7 +248,7 @@ def test_folder_instructions_are_only_text_and_cannot_be_changed(
 
 
 def test_codex_cannot_replace_an_import_by_moving_its_folder(
-    station: Workstation, listener: Listener
+    station: Workstation, listener: InProcessListener
 ) -> None:
     station.write("work/AGENTS.md", "@docs/style.md @new/style.md")
     station.write("work/docs/style.md", "OWN-STYLE")
@@ -252,7 +260,7 @@ def test_codex_cannot_replace_an_import_by_moving_its_folder(
 
 
 def test_linked_instructions_are_refused_if_codex_could_replace_the_link(
-    station: Workstation, listener: Listener
+    station: Workstation, listener: InProcessListener
 ) -> None:
     station.write("work/CLAUDE.md", "OWN-RULES")
     options = ("--folder-instructions", "--tools=shell", write_servers(station, local=LOCAL))
@@ -267,7 +275,7 @@ def test_linked_instructions_are_refused_if_codex_could_replace_the_link(
     ("source", "name"), [("managed", "ran"), ("user", "ran"), ("user", "${UNSET:-ran}")]
 )
 def test_server_with_a_denied_command_never_starts(
-    station: Workstation, listener: Listener, source: str, name: str
+    station: Workstation, listener: InProcessListener, source: str, name: str
 ) -> None:
     rules = {"deniedMcpServers": [{"serverCommand": ["touch", name]}]}
     options = [write_servers(station, local=LOCAL, banned={"command": "touch", "args": ["ran"]})]
@@ -283,7 +291,10 @@ def test_server_with_a_denied_command_never_starts(
 
 @both_harnesses
 def test_report_has_only_this_runs_share_even_after_a_failure(
-    station: Workstation, listener: Listener, harness: str, caplog: pytest.LogCaptureFixture
+    station: Workstation,
+    listener: InProcessListener,
+    harness: str,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     station.call_tools(call := read_file(station, harness, "src/a.py"))
     assert not listener.start(harness, READING[harness])
@@ -305,7 +316,7 @@ def test_report_has_only_this_runs_share_even_after_a_failure(
 
 @both_harnesses
 def test_usage_is_reported_during_the_run(
-    station: Workstation, listener: Listener, harness: str
+    station: Workstation, listener: InProcessListener, harness: str
 ) -> None:
     def respond(_: Json, outputs: list[str]) -> Reply:
         if len(outputs) < 4:
@@ -321,7 +332,7 @@ def test_usage_is_reported_during_the_run(
 
 
 def test_max_cost_limits_each_run_and_prevents_retries(
-    station: Workstation, listener: Listener
+    station: Workstation, listener: InProcessListener
 ) -> None:
     station.model.respond = lambda *_: read_file(station, "claude", "a")
     assert not listener.start("claude", "--tools=Read", "--max-cost=0.00006")
@@ -333,6 +344,8 @@ def test_max_cost_limits_each_run_and_prevents_retries(
     assert listener.handle() == Ack("Done.")
 
 
-def test_misspelled_codex_setting_is_refused(station: Workstation, listener: Listener) -> None:
+def test_misspelled_codex_setting_is_refused(
+    station: Workstation, listener: InProcessListener
+) -> None:
     assert "no setting `effort`" in listener.start("codex", "--harness-arg=--config=effort=high")
     assert not station.model.requests

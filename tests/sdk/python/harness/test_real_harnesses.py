@@ -30,7 +30,7 @@ MARKER = "SENDER-TEXT"
 
 
 @dataclass
-class Laptop:
+class HarnessHome:
     home: Path
     agent: Account
 
@@ -66,17 +66,17 @@ class Laptop:
 
 
 @pytest.fixture
-def laptop(real_server: SdkServer, tmp_path: Path) -> Laptop:
+def laptop(real_server: SdkServer, tmp_path: Path) -> HarnessHome:
     skip_if_unavailable(launch.install_coding_agents)
     agent = real_server.agent()
     interactive.prepare_home(tmp_path, tmp_path)
     log_in_home(real_server, tmp_path, agent.client_id)
-    return Laptop(tmp_path, agent)
+    return HarnessHome(tmp_path, agent)
 
 
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_each_burst_causes_one_turn_and_the_hook_ends_with_the_harness(
-    laptop: Laptop, harness: str
+    laptop: HarnessHome, harness: str
 ) -> None:
     laptop.run("restante-agent", "connect", harness, "--write")
 
@@ -115,7 +115,7 @@ def test_each_burst_causes_one_turn_and_the_hook_ends_with_the_harness(
     wait_until(lambda: not laptop.find_processes(), "the hook to end")
 
 
-def test_claude_code_renews_its_hook_before_the_timeout(laptop: Laptop) -> None:
+def test_claude_code_renews_its_hook_before_the_timeout(laptop: HarnessHome) -> None:
     laptop.run("restante-agent", "connect", "claude", "--write")
     settings = laptop.home / ".claude/settings.json"
     assert RENEW_SECONDS < HOOK_TIMEOUT_SECONDS < 2**31 / 1000

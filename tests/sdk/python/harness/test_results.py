@@ -34,7 +34,7 @@ from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.blueprints.console.support.html import parse
 from tests.docs.pages import blocks
-from tests.sdk.python.cli.test_login import Machine
+from tests.sdk.python.cli.test_login import LoginMachine
 from tests.sdk.python.harness.test_approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
 from tests.sdk.python.real_server import COMMAND, PROJECT, start_sdk_server
@@ -176,7 +176,7 @@ def test_outage_uses_no_attempt_and_a_skipped_event_is_not_posted(station: Works
 def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
     station: Workstation, questions: Questions
 ) -> None:
-    machine, person = Machine(questions.server, station.home), questions.person
+    machine, person = LoginMachine(questions.server, station.home), questions.person
     login = machine.start("--agent", station.agent.client_id)
     person.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0

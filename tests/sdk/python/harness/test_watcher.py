@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 
 @dataclass
-class Inbox:
+class WatchedInbox:
     client: Client
     async_client: AsyncClient
     directory: Path
@@ -53,11 +53,13 @@ class Inbox:
 
 
 @pytest.fixture
-async def inbox(real_server: SdkServer, tmp_path: Path, clock: FakeClock) -> AsyncIterator[Inbox]:
+async def inbox(
+    real_server: SdkServer, tmp_path: Path, clock: FakeClock
+) -> AsyncIterator[WatchedInbox]:
     account = real_server.agent()
     with account.client() as client:
         async with account.async_client() as async_client:
-            yield Inbox(client, async_client, tmp_path, clock)
+            yield WatchedInbox(client, async_client, tmp_path, clock)
 
 
 @pytest.fixture
@@ -66,7 +68,7 @@ def admin(real_server: SdkServer) -> Iterator[Client]:
         yield client
 
 
-async def test_burst_causes_one_wake_and_claims_nothing(inbox: Inbox) -> None:
+async def test_burst_causes_one_wake_and_claims_nothing(inbox: WatchedInbox) -> None:
     watcher = await inbox.start()
     assert await watcher.check() == 0
     first = inbox.publish()
@@ -83,7 +85,7 @@ async def test_burst_causes_one_wake_and_claims_nothing(inbox: Inbox) -> None:
     assert await watcher.check() == 1
 
 
-async def test_pauses_double_to_an_hour_across_restarts(inbox: Inbox) -> None:
+async def test_pauses_double_to_an_hour_across_restarts(inbox: WatchedInbox) -> None:
     inbox.publish()
     assert await inbox.restart_and_check() == 1
     for pause in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
@@ -98,7 +100,7 @@ async def test_pauses_double_to_an_hour_across_restarts(inbox: Inbox) -> None:
     assert await inbox.restart_and_check() == 1
 
 
-async def test_only_a_claim_ends_the_pause(inbox: Inbox) -> None:
+async def test_only_a_claim_ends_the_pause(inbox: WatchedInbox) -> None:
     inbox.publish(3, supersedes_key="a")
     assert await inbox.restart_and_check() == 1
     for options in ({"supersedes_key": "a"}, {"supersedes_key": "a", "delay_seconds": 600}, {}):
@@ -114,7 +116,7 @@ async def test_only_a_claim_ends_the_pause(inbox: Inbox) -> None:
     assert await inbox.restart_and_check() == 1
 
 
-async def test_retried_event_causes_a_wake(inbox: Inbox) -> None:
+async def test_retried_event_causes_a_wake(inbox: WatchedInbox) -> None:
     watcher = await inbox.start()
     inbox.publish()
     assert await watcher.check() == 1
@@ -125,7 +127,7 @@ async def test_retried_event_causes_a_wake(inbox: Inbox) -> None:
 
 
 async def test_events_left_behind_cause_another_wake(
-    inbox: Inbox, monkeypatch: pytest.MonkeyPatch
+    inbox: WatchedInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     watcher = await inbox.start()
     inbox.publish(3)
@@ -137,7 +139,7 @@ async def test_events_left_behind_cause_another_wake(
 
 
 async def test_held_lease_delays_the_next_wake_for_a_limited_time(
-    inbox: Inbox, monkeypatch: pytest.MonkeyPatch, clock: FakeClock
+    inbox: WatchedInbox, monkeypatch: pytest.MonkeyPatch, clock: FakeClock
 ) -> None:
     monkeypatch.setattr(agent_clock, "elapsed_seconds", clock.monotonic)
     watcher = await inbox.start()
@@ -150,7 +152,7 @@ async def test_held_lease_delays_the_next_wake_for_a_limited_time(
     assert await watcher.check() == 1
 
 
-async def test_paused_or_throttled_agent_is_not_woken(inbox: Inbox, admin: Client) -> None:
+async def test_paused_or_throttled_agent_is_not_woken(inbox: WatchedInbox, admin: Client) -> None:
     def call(method: str, action: str, **body: object) -> None:
         path = f"/api/v1/admin/agents/{inbox.client.agent_id}{action}"
         admin.perform(Call(Request(method=method, path=path, body=body), lambda _: None))
@@ -167,7 +169,7 @@ async def test_paused_or_throttled_agent_is_not_woken(inbox: Inbox, admin: Clien
     assert await watcher.check() == 1
 
 
-async def test_replaced_watcher_does_not_wake(inbox: Inbox) -> None:
+async def test_replaced_watcher_does_not_wake(inbox: WatchedInbox) -> None:
     first, second = await inbox.start(), await inbox.start(PROJECT)
     inbox.publish()
     assert (first.is_replaced(), await first.check()) == (True, 0)
@@ -175,7 +177,7 @@ async def test_replaced_watcher_does_not_wake(inbox: Inbox) -> None:
 
 
 async def test_suspend_replaces_the_stream_and_the_token(
-    inbox: Inbox, monkeypatch: pytest.MonkeyPatch
+    inbox: WatchedInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in (
         "POLL_SECONDS",
@@ -221,7 +223,7 @@ def test_clock_set_back_or_damaged_file_does_not_extend_a_pause(
     assert pauses.seconds_left() == 0
 
 
-async def test_gate_that_closes_later_is_reported_once(inbox: Inbox) -> None:
+async def test_gate_that_closes_later_is_reported_once(inbox: WatchedInbox) -> None:
     reported: list[Exception] = []
     watcher = WakeWatcher(inbox.async_client, inbox.directory, on_outage=reported.append)
     await watcher.take_over()

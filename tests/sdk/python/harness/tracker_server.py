@@ -29,7 +29,7 @@ def answer(request: dict[str, Any], facts: str) -> str:
     return json.dumps({"jsonrpc": "2.0", "id": request["id"], **body}) if "id" in request else ""
 
 
-class Handler(BaseHTTPRequestHandler):
+class TrackerHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_error(405)
 
@@ -51,7 +51,7 @@ class Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def serve_http() -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), TrackerHandler) as server:
         Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield f"http://127.0.0.1:{server.server_port}"

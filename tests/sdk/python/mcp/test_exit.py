@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 import pytest
 
-from tests.sdk.python.cli.test_login import InvitedMember, Machine, scopes
+from tests.sdk.python.cli.test_login import InvitedMember, LoginMachine, scopes
 from tests.sdk.python.mcp.mcp_client import publish_note
 from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.waiting import wait_until
@@ -153,7 +153,7 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
     real_server: SdkServer, tmp_path: Path
 ) -> None:
     strict = SdkServer(real_server.served, require_signatures=True)
-    machine, agent_id = Machine(strict, tmp_path), strict.agent().client_id
+    machine, agent_id = LoginMachine(strict, tmp_path), strict.agent().client_id
     login = machine.start("--agent", agent_id, *scopes("read", "claim", "publish"))
     member = InvitedMember(strict.served, strict.tenant, "mcp@example.com")
     member.decide("/device/approve", machine.read_code(login))

@@ -40,7 +40,7 @@ HELLO = {
 
 
 @dataclass
-class Network(httpx2.AsyncBaseTransport):
+class FaultyTransport(httpx2.AsyncBaseTransport):
     """Carries requests to the application, and fails on demand.
 
     Attributes:
@@ -124,9 +124,9 @@ class Harness:
 
 
 @pytest.fixture
-async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
+async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> FaultyTransport:
     """Route the proxy's requests in process, without pauses. test_exit.py tests the watchdog."""
-    network = Network(world)
+    network = FaultyTransport(world)
 
     def create_client(connection: Connection, **options: Any) -> AsyncClient:
         return AsyncClient(
@@ -145,7 +145,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
 
 
 @pytest.fixture
-def connect(network: Network, alice: Caller, tmp_path: Path) -> Callable[..., Any]:
+def connect(network: FaultyTransport, alice: Caller, tmp_path: Path) -> Callable[..., Any]:
     @asynccontextmanager
     async def open_harness(agent: Caller = alice, **options: Any) -> AsyncIterator[Harness]:
         url, lines = network.world.state.settings.public_url, []
@@ -178,7 +178,7 @@ def step_wall_clock(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_each_revision_gets_its_headers(
-    harness: Harness, network: Network, version: str
+    harness: Harness, network: FaultyTransport, version: str
 ) -> None:
     if version != CURRENT:
         await harness.request("initialize", **HELLO | {"protocolVersion": version})
@@ -244,7 +244,7 @@ async def test_new_grant_applies_to_the_next_call(
 
 
 async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
-    harness: Harness, network: Network
+    harness: Harness, network: FaultyTransport
 ) -> None:
     network.hold = b'"receipt"'
     waiting = harness.send("tools/call", name="receipt", arguments={"event_id": "x", "seconds": 9})
@@ -260,7 +260,7 @@ async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
 
 
 async def test_lease_of_a_cancelled_claim_is_released_at_once(
-    connect: Callable[..., Any], network: Network, alice: Caller
+    connect: Callable[..., Any], network: FaultyTransport, alice: Caller
 ) -> None:
     alice.publish(alice)
     async with connect() as harness:
@@ -276,7 +276,7 @@ async def test_lease_of_a_cancelled_claim_is_released_at_once(
 
 
 async def test_exit_does_not_wait_for_a_claim_and_leaves_it_to_the_watchdog(
-    connect: Callable[..., Any], network: Network
+    connect: Callable[..., Any], network: FaultyTransport
 ) -> None:
     async with connect() as harness:
         network.hold = b'"claim"'
@@ -287,7 +287,7 @@ async def test_exit_does_not_wait_for_a_claim_and_leaves_it_to_the_watchdog(
 
 
 async def test_call_whose_response_was_lost_is_not_repeated(
-    harness: Harness, network: Network, alice: Caller
+    harness: Harness, network: FaultyTransport, alice: Caller
 ) -> None:
     alice.publish(alice)
     alice.publish(alice)
@@ -329,7 +329,10 @@ async def test_handle_is_refused_if_another_worker_claimed_during_the_sleep(
 
 
 async def test_claim_whose_response_was_lost_before_a_sleep_uses_no_attempt(
-    harness: Harness, network: Network, alice: Caller, step_wall_clock: Callable[[float], None]
+    harness: Harness,
+    network: FaultyTransport,
+    alice: Caller,
+    step_wall_clock: Callable[[float], None],
 ) -> None:
     alice.publish(alice, max_attempts=1)
     network.lose_response_to = b'"claim"'
@@ -342,7 +345,7 @@ async def test_claim_whose_response_was_lost_before_a_sleep_uses_no_attempt(
 @pytest.mark.parametrize("status", [None, 200, 401, 403, 404, 413, 502])
 async def test_outage_is_explained_and_keeps_the_lease(
     harness: Harness,
-    network: Network,
+    network: FaultyTransport,
     alice: Caller,
     step_wall_clock: Callable[[float], None],
     status: int | None,
@@ -364,7 +367,10 @@ async def test_outage_is_explained_and_keeps_the_lease(
 
 
 async def test_lease_that_expired_during_suspend_is_given_up(
-    harness: Harness, network: Network, alice: Caller, step_wall_clock: Callable[[float], None]
+    harness: Harness,
+    network: FaultyTransport,
+    alice: Caller,
+    step_wall_clock: Callable[[float], None],
 ) -> None:
     alice.publish(alice)
     lease = await harness.claim()
@@ -379,7 +385,7 @@ async def test_lease_that_expired_during_suspend_is_given_up(
 @pytest.mark.parametrize("seconds", [2 * HOUR, -2 * HOUR])
 async def test_wall_clock_step_is_not_idle_time(
     harness: Harness,
-    network: Network,
+    network: FaultyTransport,
     alice: Caller,
     step_wall_clock: Callable[[float], None],
     seconds: int,
@@ -395,7 +401,10 @@ async def test_wall_clock_step_is_not_idle_time(
 
 
 async def test_made_up_handle_does_not_stop_the_renewal_of_the_real_one(
-    harness: Harness, network: Network, alice: Caller, step_wall_clock: Callable[[float], None]
+    harness: Harness,
+    network: FaultyTransport,
+    alice: Caller,
+    step_wall_clock: Callable[[float], None],
 ) -> None:
     (event,) = alice.publish(alice)
     await harness.claim()
@@ -406,7 +415,7 @@ async def test_made_up_handle_does_not_stop_the_renewal_of_the_real_one(
 
 
 async def test_idle_lease_is_released_as_a_failed_attempt(
-    connect: Callable[..., Any], network: Network, alice: Caller
+    connect: Callable[..., Any], network: FaultyTransport, alice: Caller
 ) -> None:
     (event,) = alice.publish(alice)
     async with connect(idle_seconds=0.05) as harness:
@@ -418,7 +427,7 @@ async def test_idle_lease_is_released_as_a_failed_attempt(
 
 
 async def test_first_start_during_an_outage_announces_the_tools_later(
-    harness: Harness, network: Network
+    harness: Harness, network: FaultyTransport
 ) -> None:
     network.outage = httpx2.ConnectError("refused")
     error = (await harness.request("server/discover", version=CURRENT))["error"]
@@ -434,7 +443,7 @@ async def test_first_start_during_an_outage_announces_the_tools_later(
 
 
 async def test_later_start_during_an_outage_has_the_saved_tools(
-    connect: Callable[..., Any], network: Network
+    connect: Callable[..., Any], network: FaultyTransport
 ) -> None:
     async with connect() as harness:
         instructions = (await harness.request("initialize", **HELLO))["result"]["instructions"]

@@ -67,7 +67,7 @@ class Outbox:
         self.execute("UPDATE restante_outbox SET leased_until = '2001-01-01 00:00:00'")
 
 
-class Network(httpx2.BaseTransport):
+class InterceptingTransport(httpx2.BaseTransport):
     """Records publish requests. `hook` may answer any request in place of the server."""
 
     def __init__(self) -> None:
@@ -93,7 +93,7 @@ class Network(httpx2.BaseTransport):
         self.direct.close()
 
 
-class Inbox:
+class Recipient:
     """A new agent on the real server."""
 
     def __init__(self, server: SdkServer, *, max_pending: int | None = None) -> None:
@@ -162,13 +162,13 @@ def publisher(real_server: SdkServer) -> Account:
 
 
 @pytest.fixture
-def recipient(real_server: SdkServer) -> Inbox:
-    return Inbox(real_server)
+def recipient(real_server: SdkServer) -> Recipient:
+    return Recipient(real_server)
 
 
 @pytest.fixture
-def network() -> Network:
-    return Network()
+def network() -> InterceptingTransport:
+    return InterceptingTransport()
 
 
 RelayFactory = Callable[..., Relay]
@@ -176,7 +176,7 @@ RelayFactory = Callable[..., Relay]
 
 @pytest.fixture
 def make_relay(
-    publisher: Account, network: Network, stack: ExitStack, tmp_path: Path
+    publisher: Account, network: InterceptingTransport, stack: ExitStack, tmp_path: Path
 ) -> RelayFactory:
     def create(
         source: Outbox, *, account: Account = publisher, retention_seconds: float = 3600.0

@@ -17,7 +17,14 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import poison
 from restante_agent.outbox.relay import Relay
 from tests.end_to_end.acceptance.proxies import HAProxy, replaced
-from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
+from tests.sdk.python.outbox.conftest import (
+    InterceptingTransport,
+    Outbox,
+    Recipient,
+    RelayFactory,
+    drain,
+    is_publish,
+)
 from tests.sdk.python.outbox.test_relay import build_problem
 from tests.sdk.python.real_server import Account
 from tests.support.ports import free_port
@@ -38,7 +45,9 @@ FAILURES: dict[str, Failure] = {
 }
 
 
-def fail_if(network: Network, matches: Callable[[bytes], bool], failure: Failure) -> None:
+def fail_if(
+    network: InterceptingTransport, matches: Callable[[bytes], bool], failure: Failure
+) -> None:
     def hook(request: httpx2.Request) -> httpx2.Response | None:
         if not is_publish(request) or not matches(request.content):
             return None
@@ -56,7 +65,7 @@ def run_rounds(worker: Relay, count: int) -> None:
 
 
 def test_attempts_add_up_across_relays_and_hold_back_later_rows(
-    outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, network: InterceptingTransport, make_relay: RelayFactory
 ) -> None:
     outbox.add(**{key: recipient.message(key) for key in ("before", "<script>", "after")})
     fail_if(network, lambda body: b"<script>" in body, FORBIDDEN)
@@ -74,8 +83,8 @@ def test_attempts_add_up_across_relays_and_hold_back_later_rows(
 @pytest.mark.parametrize("failure", FAILURES.values(), ids=FAILURES)
 def test_failure_counts_only_if_it_follows_the_content(
     sqlite_outbox: Outbox,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     failure: Failure,
 ) -> None:
@@ -98,8 +107,8 @@ def test_failure_counts_only_if_it_follows_the_content(
 @pytest.mark.parametrize("backends", ["x.", "x..", "x...", "xx.", "x...."])
 def test_dead_backends_of_a_load_balancer_poison_nothing(
     sqlite_outbox: Outbox,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     backends: str,
 ) -> None:
@@ -113,7 +122,10 @@ def test_dead_backends_of_a_load_balancer_poison_nothing(
 
 
 def test_slow_network_uses_no_attempts_of_a_large_row(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     fail_if(network, lambda body: len(body) > 1500, FAILURES["timeout"])
     sqlite_outbox.add(a=recipient.message("x" * 2000))
@@ -135,8 +147,8 @@ class Firewall(HAProxy):
 def test_row_that_haproxy_refuses_is_poisoned_and_replayed_with_its_key(
     sqlite_outbox: Outbox,
     publisher: Account,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     stack: ExitStack,
     tmp_path: Path,

@@ -18,7 +18,7 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import batch, leak_test, poison, sender
 from restante_agent.outbox.schema import build_ddl
 from restante_agent.outbox.sender import Row, parse_row
-from tests.sdk.python.outbox.conftest import Inbox, Outbox, RelayFactory
+from tests.sdk.python.outbox.conftest import Outbox, Recipient, RelayFactory
 from tests.sdk.python.outbox.test_commands import run
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.waiting import wait_until
@@ -101,7 +101,7 @@ def test_init_and_relay_refuse_a_table_until_it_has_the_unique_key(
 
 
 def test_init_upgrades_a_table_without_attempts(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     recreate(outbox, r"(attempts|last_error) .*,", "")
     outbox.add(a=recipient.message("a"))
@@ -116,7 +116,7 @@ def test_init_upgrades_a_table_without_attempts(
 
 @pytest.mark.slow
 def test_leak_test_passes_and_leaves_nothing_behind(
-    outbox: Outbox, real_server: SdkServer, recipient: Inbox, tmp_path: Path
+    outbox: Outbox, real_server: SdkServer, recipient: Recipient, tmp_path: Path
 ) -> None:
     outbox.add(own=recipient.message("own"))
     account = real_server.named_agent(f"{recipient.name}-2", "publish")
@@ -165,7 +165,7 @@ def replay_and_delete(database: Any, replay: Any = poison.replay) -> Any:
 def test_leak_test_fails_for_a_broken_relay(
     sqlite_outbox: Outbox,
     publisher: Account,
-    recipient: Inbox,
+    recipient: Recipient,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     defect: tuple[object, str, object],
@@ -182,7 +182,7 @@ def test_leak_test_fails_for_a_broken_relay(
 
 @pytest.mark.slow
 def test_sigterm_makes_the_leak_test_clean_up(
-    sqlite_outbox: Outbox, publisher: Account, recipient: Inbox, tmp_path: Path
+    sqlite_outbox: Outbox, publisher: Account, recipient: Recipient, tmp_path: Path
 ) -> None:
     words = ("check", "--database-url", sqlite_outbox.url, "--leak-test", "--to", recipient.name)
     process = publisher.start("outbox", *words, state=tmp_path, log=tmp_path / "log")
@@ -197,7 +197,7 @@ def test_sigterm_makes_the_leak_test_clean_up(
 def test_leak_test_names_a_full_inbox(
     sqlite_outbox: Outbox, real_server: SdkServer, publisher: Account, tmp_path: Path
 ) -> None:
-    small = Inbox(real_server, max_pending=2)
+    small = Recipient(real_server, max_pending=2)
 
     result = run_leak_test(sqlite_outbox, publisher, small.name, tmp_path)
 

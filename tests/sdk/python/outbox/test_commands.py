@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from restante_agent.cli.main import main
-from tests.sdk.python.outbox.conftest import Inbox, Outbox, RelayFactory, drain
+from tests.sdk.python.outbox.conftest import Outbox, Recipient, RelayFactory, drain
 from tests.sdk.python.real_server import Account, SdkServer
 from tests.support.waiting import wait_until
 
@@ -143,7 +143,7 @@ def test_poison_row_fails_the_health_check_until_it_is_dismissed(
 
 @pytest.mark.slow
 def test_relay_without_a_projects_scope_says_to_grant_it_and_replay(
-    sqlite_outbox: Outbox, real_server: SdkServer, recipient: Inbox, tmp_path: Path
+    sqlite_outbox: Outbox, real_server: SdkServer, recipient: Recipient, tmp_path: Path
 ) -> None:
     sqlite_outbox.add(a=recipient.message("a", project="other"))
     account = real_server.named_agent(f"{recipient.name}-2", "publish")
@@ -182,7 +182,7 @@ def test_timeout_needs_until_empty(sqlite_outbox: Outbox) -> None:
 
 @pytest.mark.slow
 def test_relay_follows_the_outbox_until_sigterm(
-    sqlite_outbox: Outbox, publisher: Account, recipient: Inbox, tmp_path: Path
+    sqlite_outbox: Outbox, publisher: Account, recipient: Recipient, tmp_path: Path
 ) -> None:
     words = ("outbox", "relay", "--json", "--database-url", sqlite_outbox.url)
     process = publisher.start(*words, state=tmp_path, log=tmp_path / "relay.log")

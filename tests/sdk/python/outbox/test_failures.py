@@ -14,7 +14,13 @@ from sqlalchemy import event, make_url
 from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import relay
 from restante_agent.outbox.database import Database
-from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain
+from tests.sdk.python.outbox.conftest import (
+    InterceptingTransport,
+    Outbox,
+    Recipient,
+    RelayFactory,
+    drain,
+)
 from tests.sdk.python.outbox.test_commands import relay_until_empty, run
 from tests.sdk.python.real_server import Account
 from tests.support.databases import postgres
@@ -34,7 +40,10 @@ def limit_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 def test_relay_leaves_a_standby(
-    postgres_server: PostgresServer, stack: ExitStack, recipient: Inbox, make_relay: RelayFactory
+    postgres_server: PostgresServer,
+    stack: ExitStack,
+    recipient: Recipient,
+    make_relay: RelayFactory,
 ) -> None:
     def relay_after_failover() -> None:
         worker, ports = make_relay(outbox), iter([standby.port] * 2)
@@ -61,7 +70,7 @@ def test_relay_leaves_a_standby(
 
 @pytest.mark.slow
 def test_relay_replaces_a_read_only_connection(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     statements = {
         "postgresql": "SET default_transaction_read_only = on",
@@ -76,7 +85,7 @@ def test_relay_replaces_a_read_only_connection(
 
 
 def test_relay_follows_a_replaced_sqlite_file(
-    sqlite_outbox: Outbox, recipient: Inbox, make_relay: RelayFactory, tmp_path: Path
+    sqlite_outbox: Outbox, recipient: Recipient, make_relay: RelayFactory, tmp_path: Path
 ) -> None:
     worker = make_relay(sqlite_outbox)
     worker.run(until_empty=True)
@@ -92,7 +101,7 @@ def test_relay_follows_a_replaced_sqlite_file(
 def test_row_that_postgresql_cannot_convert_is_poisoned(
     postgres_server: PostgresServer,
     stack: ExitStack,
-    recipient: Inbox,
+    recipient: Recipient,
     make_relay: RelayFactory,
     encoding: str,
     byte: str,
@@ -113,7 +122,7 @@ def test_row_that_postgresql_cannot_convert_is_poisoned(
 
 
 def test_row_that_the_driver_cannot_decode_is_poisoned(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory, application_backend: str
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory, application_backend: str
 ) -> None:
     # MariaDB and SQLite store surrogates, which are not valid UTF-8. The others reject them.
     value = "X'EDA080'" if application_backend in ("mariadb", "sqlite") else "'x'"
@@ -139,7 +148,7 @@ def test_row_that_the_driver_cannot_decode_is_poisoned(
 def test_url_selects_the_schema(
     postgres_server: PostgresServer,
     stack: ExitStack,
-    recipient: Inbox,
+    recipient: Recipient,
     make_relay: RelayFactory,
     schema: str,
     query: str,
@@ -180,7 +189,7 @@ def test_wrong_url_exits_with_2_and_the_remedy(outbox: Outbox, tmp_path: Path) -
 
 
 def test_relay_gives_up_on_a_table_that_stays_wrong(
-    outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, network: InterceptingTransport, make_relay: RelayFactory
 ) -> None:
     outbox.add(a=recipient.message("a"))
     network.on_next_publish(

@@ -12,18 +12,25 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import enqueue, relay
 from restante_agent.outbox.database import DatabaseUnavailable
 from restante_agent.outbox.queues import Queues
-from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
+from tests.sdk.python.outbox.conftest import (
+    InterceptingTransport,
+    Outbox,
+    Recipient,
+    RelayFactory,
+    drain,
+    is_publish,
+)
 from tests.sdk.python.real_server import SdkServer
 from tests.support.waiting import wait_until
 
 
 @pytest.fixture
-def small_inbox(real_server: SdkServer) -> Inbox:
+def small_inbox(real_server: SdkServer) -> Recipient:
     """Return an inbox that holds one pending event."""
-    return Inbox(real_server, max_pending=1)
+    return Recipient(real_server, max_pending=1)
 
 
-def acknowledge_all(inbox: Inbox) -> list[Any]:
+def acknowledge_all(inbox: Recipient) -> list[Any]:
     """Empty an inbox, and return the labels of its events."""
     labels = []
     with inbox.account.client() as client:
@@ -35,7 +42,7 @@ def acknowledge_all(inbox: Inbox) -> list[Any]:
 
 
 def test_open_transaction_neither_blocks_the_relay_nor_loses_its_row(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     worker = make_relay(outbox, retention_seconds=0)
     # SQLite has one writer at a time, so its ids are in commit order.
@@ -55,7 +62,7 @@ def test_open_transaction_neither_blocks_the_relay_nor_loses_its_row(
 
 
 def test_frozen_relay_blocks_neither_the_application_nor_other_relays(
-    outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, network: InterceptingTransport, make_relay: RelayFactory
 ) -> None:
     def freeze(_: httpx2.Request) -> None:
         outbox.add(c=recipient.message("c", ordering_key="k"))
@@ -93,7 +100,10 @@ def test_database_ends_the_transaction_of_a_frozen_relay(outbox: Outbox) -> None
 
 
 def test_request_that_arrives_after_its_timeout_creates_nothing_twice(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     def delay(request: httpx2.Request) -> None:
         delayed.append(request)
@@ -117,8 +127,8 @@ def test_request_that_arrives_after_its_timeout_creates_nothing_twice(
 
 def test_backlog_is_read_ahead_without_passing_a_failed_batch(
     outbox: Outbox,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -143,7 +153,7 @@ def test_backlog_is_read_ahead_without_passing_a_failed_batch(
 
 
 def test_two_relays_poison_a_row_once(
-    outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, network: InterceptingTransport, make_relay: RelayFactory
 ) -> None:
     def overtake(_: httpx2.Request) -> None:
         outbox.expire_leases()
@@ -160,7 +170,7 @@ def test_two_relays_poison_a_row_once(
 
 def test_until_empty_waits_for_the_rows_of_another_relay(
     sqlite_outbox: Outbox,
-    recipient: Inbox,
+    recipient: Recipient,
     make_relay: RelayFactory,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -179,9 +189,9 @@ def test_until_empty_waits_for_the_rows_of_another_relay(
 
 def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
     outbox: Outbox,
-    recipient: Inbox,
-    small_inbox: Inbox,
-    network: Network,
+    recipient: Recipient,
+    small_inbox: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -223,11 +233,11 @@ def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
 def test_ordering_key_spans_two_full_inboxes(
     outbox: Outbox,
     real_server: SdkServer,
-    recipient: Inbox,
-    small_inbox: Inbox,
+    recipient: Recipient,
+    small_inbox: Recipient,
     make_relay: RelayFactory,
 ) -> None:
-    second = Inbox(real_server, max_pending=1)
+    second = Recipient(real_server, max_pending=1)
     outbox.add(
         fill=small_inbox.message("fill", recipients=[small_inbox.name, second.name]),
         a=small_inbox.message("a", ordering_key="k"),
@@ -246,7 +256,7 @@ def test_ordering_key_spans_two_full_inboxes(
 
 
 def test_slow_relay_cannot_move_a_sent_row_to_a_side_queue(
-    outbox: Outbox, small_inbox: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, small_inbox: Recipient, network: InterceptingTransport, make_relay: RelayFactory
 ) -> None:
     def overtake(request: httpx2.Request) -> httpx2.Response:
         refusal = network.direct.handle_request(request)
@@ -268,7 +278,7 @@ def test_slow_relay_cannot_move_a_sent_row_to_a_side_queue(
 
 @pytest.mark.slow
 def test_relay_does_not_read_sent_rows(
-    outbox: Outbox, recipient: Inbox, small_inbox: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, small_inbox: Recipient, make_relay: RelayFactory
 ) -> None:
     digits = " UNION ALL ".join(f"SELECT {n} AS n" for n in range(10))
     tables = ", ".join(f"({digits}) AS {name}" for name in "abcd")

@@ -12,7 +12,14 @@ import pytest
 
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox import poison, queues, relay
-from tests.sdk.python.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
+from tests.sdk.python.outbox.conftest import (
+    InterceptingTransport,
+    Outbox,
+    Recipient,
+    RelayFactory,
+    drain,
+    is_publish,
+)
 from tests.sdk.python.real_server import SdkServer
 
 pytestmark = pytest.mark.all_databases
@@ -23,7 +30,7 @@ def build_problem(status: int, slug: str, **fields: Any) -> httpx2.Response:
 
 
 def test_publication_bytes_and_keys_reach_the_server_unchanged(
-    outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, network: InterceptingTransport, make_relay: RelayFactory
 ) -> None:
     start = '{"z": 1.0,\n "a": 123456789012345678901234567890, "z": "😀\\u00e9\\u0000", "fill": "'
     payload = start + "x" * (256 * 1024 - len(start.encode()) - 2) + '"}'
@@ -43,7 +50,10 @@ def test_publication_bytes_and_keys_reach_the_server_unchanged(
 
 
 def test_row_key_replaces_the_key_in_the_publication(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     text = json.dumps(recipient.message({"idempotency_key": "inner"}, idempotency_key="own"))
     escaped = text.replace('"idempotency_key": "own"', '"idempotency\\u005fkey" :\tnull')
@@ -57,7 +67,7 @@ def test_row_key_replaces_the_key_in_the_publication(
 
 
 def test_invalid_rows_are_poisoned_and_block_nothing(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     good = json.dumps(recipient.message("smuggled", ordering_key="k"))
     bad: dict[str, tuple[Any, int]] = {
@@ -94,7 +104,7 @@ def test_invalid_rows_are_poisoned_and_block_nothing(
 
 
 def test_sqlite_blobs_are_sent_and_invalid_utf8_is_poisoned(
-    sqlite_outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    sqlite_outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     good = json.dumps(recipient.message("blob")).encode()
     with closing(sqlite3.connect(sqlite_outbox.url.removeprefix("sqlite:///"))) as connection:
@@ -111,7 +121,7 @@ def test_sqlite_blobs_are_sent_and_invalid_utf8_is_poisoned(
 
 @pytest.mark.slow
 def test_row_beyond_the_body_limit_is_poisoned(
-    sqlite_outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    sqlite_outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     sqlite_outbox.add(huge=recipient.message("x" * 12_000_000), next=recipient.message("next"))
 
@@ -122,7 +132,10 @@ def test_row_beyond_the_body_limit_is_poisoned(
 
 
 def test_one_bad_row_is_isolated_in_few_requests(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     rows = {f"k{n}": recipient.message(n) for n in range(128)}
     rows["k77"]["recipients"] = ["nobody"]
@@ -135,7 +148,10 @@ def test_one_bad_row_is_isolated_in_few_requests(
 
 
 def test_batch_is_split_before_it_exceeds_the_event_limit(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     message = recipient.message(0, recipients=[f"agent{n}" for n in range(501)])
     sqlite_outbox.add(a=message, b=message)
@@ -148,8 +164,8 @@ def test_batch_is_split_before_it_exceeds_the_event_limit(
 @pytest.mark.parametrize("is_proxy", [True, False])
 def test_413_for_a_whole_batch_poisons_nothing(
     sqlite_outbox: Outbox,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     *,
     is_proxy: bool,
@@ -197,7 +213,10 @@ OUTAGES = [
 
 
 def test_failures_that_are_not_about_the_row_leave_it_unsent(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     sqlite_outbox.add(a=recipient.message("a"))
 
@@ -213,7 +232,7 @@ def test_failures_that_are_not_about_the_row_leave_it_unsent(
 
 
 def test_relay_without_the_publish_scope_waits_for_it(
-    sqlite_outbox: Outbox, recipient: Inbox, real_server: SdkServer, make_relay: RelayFactory
+    sqlite_outbox: Outbox, recipient: Recipient, real_server: SdkServer, make_relay: RelayFactory
 ) -> None:
     sqlite_outbox.add(**{f"row{n}": recipient.message(n) for n in range(20)})
     sqlite_outbox.add(other=recipient.message("other", project="other"))
@@ -231,7 +250,10 @@ def test_relay_without_the_publish_scope_waits_for_it(
 
 
 def test_refusal_that_only_the_row_gets_poisons_the_row(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     refusals = {
         "unreadable": build_problem(400, "bad-request"),
@@ -251,7 +273,11 @@ def test_refusal_that_only_the_row_gets_poisons_the_row(
 
 @pytest.mark.parametrize("slug", ["bad-request", "digest-mismatch"])
 def test_request_that_is_damaged_once_is_sent_again(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory, slug: str
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
+    slug: str,
 ) -> None:
     network.on_next_publish(lambda _: build_problem(400, slug))
     sqlite_outbox.add(a=recipient.message("a"))
@@ -263,8 +289,8 @@ def test_request_that_is_damaged_once_is_sent_again(
 
 def test_relay_waits_out_a_lost_response_and_a_database_failure(
     outbox: Outbox,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
@@ -298,8 +324,8 @@ def test_relay_waits_out_a_lost_response_and_a_database_failure(
 
 def test_relay_honours_retry_after(
     sqlite_outbox: Outbox,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -316,8 +342,8 @@ def test_relay_honours_retry_after(
 def test_replay_keeps_the_key_and_the_poison_rows(
     outbox: Outbox,
     real_server: SdkServer,
-    recipient: Inbox,
-    network: Network,
+    recipient: Recipient,
+    network: InterceptingTransport,
     make_relay: RelayFactory,
 ) -> None:
     late = f"{recipient.name}-2"
@@ -348,7 +374,7 @@ def test_replay_keeps_the_key_and_the_poison_rows(
 
 
 def test_replay_leaves_a_corrected_row_with_the_same_key(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     outbox.add(a="not json")
     drain(make_relay(outbox))
@@ -362,7 +388,7 @@ def test_replay_leaves_a_corrected_row_with_the_same_key(
 
 
 def test_replay_queues_the_latest_of_two_poison_rows_with_one_key(
-    outbox: Outbox, real_server: SdkServer, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, real_server: SdkServer, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     late, worker = f"{recipient.name}-2", make_relay(outbox)
     for publication in ("not json", recipient.message("corrected", reply_to=late)):
@@ -378,7 +404,7 @@ def test_replay_queues_the_latest_of_two_poison_rows_with_one_key(
 
 
 def test_only_rows_sent_before_the_retention_are_pruned(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory, monkeypatch: pytest.MonkeyPatch
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outbox.add(**{key: recipient.message(key) for key in "abcd"}, bad="not json")
     drain(make_relay(outbox))
@@ -394,7 +420,7 @@ def test_only_rows_sent_before_the_retention_are_pruned(
 
 
 def test_server_recognises_the_key_of_a_pruned_row(
-    sqlite_outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    sqlite_outbox: Outbox, recipient: Recipient, make_relay: RelayFactory
 ) -> None:
     sqlite_outbox.add(a=recipient.message("a"), b=recipient.message("b"))
     drain(make_relay(sqlite_outbox, retention_seconds=0))
@@ -421,7 +447,10 @@ def test_status_reports_the_age_of_the_oldest_unsent_row(outbox: Outbox) -> None
 
 
 def test_stop_ends_the_relay_after_the_current_request(
-    sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
+    sqlite_outbox: Outbox,
+    recipient: Recipient,
+    network: InterceptingTransport,
+    make_relay: RelayFactory,
 ) -> None:
     worker = make_relay(sqlite_outbox)
     sqlite_outbox.add(a=recipient.message("a"), b=recipient.message("b", project="nowhere"))

@@ -43,14 +43,14 @@ NOT_STORABLE_AS_JSON = [
 ]
 
 
-class Message(BaseModel):
+class ChatMessage(BaseModel):
     content: Any
     day: date = date(2030, 1, 2)
 
 
 @dataclass
 class State:
-    messages: list[Message]
+    messages: list[ChatMessage]
 
 
 def nested(levels: int) -> Any:
@@ -98,10 +98,10 @@ def test_python_results_are_stored_or_rejected(
         *((value, value) for value in plain),
         *((value, INVALID) for value in invalid),
         (
-            {"state": State([Message(content=("a",))])},
+            {"state": State([ChatMessage(content=("a",))])},
             {"state": {"messages": [{"content": ["a"], "day": "2030-01-02"}]}},
         ),
-        (Message(content=[float("nan")]), INVALID),
+        (ChatMessage(content=[float("nan")]), INVALID),
         ("x" * OVER_PAYLOAD_LIMIT, TOO_LARGE),
         ("x" * OVER_BODY_LIMIT, TOO_LARGE),
         (sdk.Turn(ack=0), 0),

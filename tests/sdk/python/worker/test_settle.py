@@ -64,7 +64,7 @@ TURN = Turn(ack=Ack({"n": 1}), memory=(MemoryWrite("k", 1, project="p"),))
 
 
 @dataclass
-class Recorder:
+class SettleRecorder:
     """Stands in for the handler, the journal, the server and the clock, and records their calls.
 
     The server replies with `replies` in order, raising the exceptions among them, and then succeeds.
@@ -135,9 +135,9 @@ def process(
     *replies: Any,
     completed: CompletedEvent | None = None,
     lose_while_waiting: bool = False,
-) -> tuple[Outcome, Recorder]:
+) -> tuple[Outcome, SettleRecorder]:
     """Process one event with a handler that returns or raises `result`."""
-    recorder: Any = Recorder(result, list(replies), completed, lose_while_waiting)
+    recorder: Any = SettleRecorder(result, list(replies), completed, lose_while_waiting)
     client: Any = CLIENT.with_options()
     client.perform = recorder.perform
     worker = Worker(
@@ -204,7 +204,7 @@ def test_only_an_unexpected_error_logs_a_traceback(
     def handle(*_: object) -> None:
         raise error
 
-    with patch.object(Recorder, "handle", handle):
+    with patch.object(SettleRecorder, "handle", handle):
         _, run = process(None)
     assert repr(error) in caplog.text
     assert ("Traceback" in caplog.text) == is_logged

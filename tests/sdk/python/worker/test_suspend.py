@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 HOUR = 3600
 
 
-class Machine:
+class SuspendableMachine:
     """Moves this process's wall clock and the server's clock, but never `time.monotonic`."""
 
     def __init__(self) -> None:
@@ -39,8 +39,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
-    machine, real_time = Machine(), time.time
+def machine(monkeypatch: pytest.MonkeyPatch) -> SuspendableMachine:
+    machine, real_time = SuspendableMachine(), time.time
     monkeypatch.setattr(time, "time", lambda: real_time() + machine.wall_offset)
     # Restored afterwards, so that other tests do not see the wall clock step back.
     monkeypatch.setattr(clock, "_drift", clock._drift)
@@ -48,7 +48,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 
 @pytest.fixture
-def server(machine: Machine) -> Iterator[FakeServer]:
+def server(machine: SuspendableMachine) -> Iterator[FakeServer]:
     with served(machine.inbox) as fake:
         yield fake
 
@@ -104,14 +104,16 @@ def delivery(
         yield wait_until(lambda: held, "the handler starts")[0]
 
 
-def test_handler_goes_on_under_a_resumed_lease(machine: Machine, delivery: Delivery) -> None:
+def test_handler_goes_on_under_a_resumed_lease(
+    machine: SuspendableMachine, delivery: Delivery
+) -> None:
     machine.suspend(2 * HOUR)
     wait_until(lambda: delivery.generation == 2, "the lease is resumed")
     assert delivery.stop_reason is None
 
 
 def test_claim_that_a_sleep_interrupts_returns_the_event_to_its_handler(
-    machine: Machine, server: FakeServer, tmp_path: Path
+    machine: SuspendableMachine, server: FakeServer, tmp_path: Path
 ) -> None:
     inbox, held, may_finish = machine.inbox, [], Event()
 
@@ -133,7 +135,7 @@ def test_claim_that_a_sleep_interrupts_returns_the_event_to_its_handler(
 
 @pytest.mark.slow
 def test_handler_stops_after_suspend_while_the_renewal_hangs(
-    machine: Machine, delivery: Delivery
+    machine: SuspendableMachine, delivery: Delivery
 ) -> None:
     with machine.inbox.lock:  # The server accepts requests and answers none.
         machine.suspend(2 * HOUR)
@@ -143,7 +145,7 @@ def test_handler_stops_after_suspend_while_the_renewal_hangs(
 
 @pytest.mark.parametrize("step", [2 * HOUR, -2 * HOUR, 60])
 def test_wall_clock_step_renews_the_lease_and_keeps_it(
-    machine: Machine, delivery: Delivery, step: int
+    machine: SuspendableMachine, delivery: Delivery, step: int
 ) -> None:
     machine.wall_offset += step
     inbox = machine.inbox
@@ -153,7 +155,7 @@ def test_wall_clock_step_renews_the_lease_and_keeps_it(
 
 
 def test_handler_that_is_stopped_while_offline_uses_no_attempt(
-    machine: Machine, delivery: Delivery
+    machine: SuspendableMachine, delivery: Delivery
 ) -> None:
     inbox = machine.inbox
     inbox.before = lambda _, path, __: None if path == "/oauth/token" else (502, {}, b"<html>")
@@ -165,7 +167,9 @@ def test_handler_that_is_stopped_while_offline_uses_no_attempt(
     assert row.event["attempts"] == 1
 
 
-def test_wait_reads_the_result_again_after_a_sleep(machine: Machine, server: FakeServer) -> None:
+def test_wait_reads_the_result_again_after_a_sleep(
+    machine: SuspendableMachine, server: FakeServer
+) -> None:
     receipts = [{"status": "pending"}, None, {"status": "completed", "result": 42}]
 
     def respond(_method: str, path: str, _body: object) -> Any:
@@ -197,7 +201,7 @@ def test_wait_reads_the_result_again_after_its_process_was_paused(
 
 
 def test_token_that_expired_during_suspend_is_not_sent(
-    machine: Machine, server: FakeServer
+    machine: SuspendableMachine, server: FakeServer
 ) -> None:
     with Client(server.url, AGENT, SECRET) as client:
         client.inbox.stats()
@@ -212,7 +216,7 @@ def get_states(agent: object) -> list[WorkerState]:
 
 @pytest.mark.usefixtures("polls_are_rare")
 def test_poll_pause_counts_the_suspend(
-    machine: Machine, server: FakeServer, tmp_path: Path
+    machine: SuspendableMachine, server: FakeServer, tmp_path: Path
 ) -> None:
     machine.inbox.next_poll_ms = 300_000
     with running(make_agent(server, noop_handler, tmp_path, stream=False)) as run:
@@ -225,7 +229,7 @@ def test_poll_pause_counts_the_suspend(
 
 
 def test_stream_is_reopened_after_suspend(
-    machine: Machine, server: FakeServer, tmp_path: Path
+    machine: SuspendableMachine, server: FakeServer, tmp_path: Path
 ) -> None:
     with running(make_agent(server, noop_handler, tmp_path)) as run:
         wait_until(
@@ -235,7 +239,9 @@ def test_stream_is_reopened_after_suspend(
         wait_until(lambda: server.streams_opened == 2, "the stream opens again")
 
 
-def test_sleep_counts_the_suspend(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sleep_counts_the_suspend(
+    machine: SuspendableMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(time, "sleep", lambda _: machine.suspend(HOUR))
     clock.sleep(2.5 * HOUR)
     assert machine.wall_offset == 3 * HOUR

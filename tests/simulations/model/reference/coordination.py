@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tests.simulations.model.messages import AGENTS, Message, Refused, Settle, Work
-from tests.simulations.model.reference.events import ACTIVE, Event
+from tests.simulations.model.reference.events import ACTIVE, ModelEvent
 from tests.simulations.model.reference.inboxes import UNLIMITED
 from tests.simulations.model.reference.resuming import Resuming
 
@@ -23,7 +23,7 @@ class Assignment:
     sender: str
     deadline: int | None
     state: str = "assigned"
-    event: Event | None = None
+    event: ModelEvent | None = None
     unread_at: int | None = None
     failed: int = 0
     tried: list[str] = field(default_factory=list)
@@ -35,7 +35,7 @@ class Task:
 
     agent: str
     state: str = "submitted"
-    unanswered: list[Event] = field(default_factory=list)
+    unanswered: list[ModelEvent] = field(default_factory=list)
 
 
 @dataclass
@@ -111,7 +111,7 @@ class Coordination(Resuming):
         if assignment.event and state in assignment.work.report:
             self.send_report(assignment.sender, assignment.event, state)
 
-    def _update_assignment(self, assignment: Assignment, event: Event) -> None:
+    def _update_assignment(self, assignment: Assignment, event: ModelEvent) -> None:
         if event.status == "completed" and assignment.state in OPEN_ASSIGNMENT:
             self.end_assignment(assignment, "completed")
         elif assignment.state != "assigned" or event.status in ACTIVE:
@@ -184,7 +184,7 @@ class Coordination(Resuming):
             raise Refused("TaskNotCancelable")
         self._end_task(self.tasks[label], "canceled")
 
-    def _update_task(self, task: Task, event: Event) -> None:
+    def _update_task(self, task: Task, event: ModelEvent) -> None:
         if event.status in ACTIVE:
             task.state = "working" if event.status == "claimed" else "submitted"
             return

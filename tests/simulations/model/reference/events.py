@@ -21,7 +21,7 @@ ACTIVE = ("scheduled", "pending", "claimed")
 
 
 @dataclass(eq=False)
-class Event:
+class ModelEvent:
     """An event. `status` ignores the timers that have not run yet (see `Events.get_status`).
 
     Attributes:
@@ -66,16 +66,16 @@ class Event:
     assignment: str | None = None
     task: str | None = None
     key: Key | None = None
-    subject: Event | None = None
+    subject: ModelEvent | None = None
     claim_id: str | None = None
     resumable: bool = False
     lapses: dict[str | None, int] = field(default_factory=dict)
     returned: int = 0
     runs: int = 0
     is_overtaken: bool = False
-    report: Event | None = None
+    report: ModelEvent | None = None
     report_at: int | None = None
-    question: Event | None = None
+    question: ModelEvent | None = None
     asked: dict[int, str] = field(default_factory=dict)
     asks: int = 0
     gap: int = 0
@@ -86,11 +86,11 @@ class Event:
 class Key:
     """An ordering key in one project of one inbox."""
 
-    head: Event | None = None
+    head: ModelEvent | None = None
     positions: list[int] = field(default_factory=list)
     completed: int = 0
 
-    def promote(self, event: Event | None) -> None:
+    def promote(self, event: ModelEvent | None) -> None:
         """Make an event the head, and count the positions between it and the last completed one."""
         self.head = event
         if event:
@@ -118,13 +118,13 @@ class Events:
     def __init__(self) -> None:
         self.now = 0
         self.agents = {name: Agent() for name in AGENTS}
-        self.events: dict[str, Event] = {}
+        self.events: dict[str, ModelEvent] = {}
         self.keys: dict[tuple[str, str, str], Key] = defaultdict(Key)
         self.on_quarantine = "skip"
-        self.changed: list[Event] = []
+        self.changed: list[ModelEvent] = []
         self.arrival_order: list[str] = []  # As the server chose it.
 
-    def find(self, *statuses: str, agent: str | None = None) -> list[Event]:
+    def find(self, *statuses: str, agent: str | None = None) -> list[ModelEvent]:
         """Return the events with one of these statuses, oldest first."""
         found = [event for event in self.events.values() if event.status in statuses]
         return [event for event in found if agent in (None, event.agent)]
@@ -132,7 +132,7 @@ class Events:
     def has_passed(self, time: int | None) -> bool:
         return time is not None and time <= self.now
 
-    def get_status(self, event: Event) -> str:
+    def get_status(self, event: ModelEvent) -> str:
         """Return the status that clients see, whether or not the event's timer has run."""
         if event.status == "claimed":
             return "pending" if self.has_passed(event.until) else "claimed"
@@ -140,7 +140,7 @@ class Events:
             return "expired" if self.has_passed(event.expires) else "pending"
         return event.status
 
-    def get_state(self, event: Event) -> str:
+    def get_state(self, event: ModelEvent) -> str:
         """Return the stored status, with `pending` divided by what the event waits for."""
         if event.status != "pending":
             return event.status
@@ -148,13 +148,13 @@ class Events:
             return "waiting"
         return "claimable" if event.until is None and not event.question else "delayed"
 
-    def create(self, message: Message, agent: str) -> Event:
+    def create(self, message: Message, agent: str) -> ModelEvent:
         """Create an event that has no sequence number yet."""
         name = name_event(message.label, agent, self.events)
-        self.events[name] = Event(name, agent, message, family=name)
+        self.events[name] = ModelEvent(name, agent, message, family=name)
         return self.events[name]
 
-    def append(self, event: Event) -> None:
+    def append(self, event: ModelEvent) -> None:
         """Add an event to the end of its inbox, and to its ordering key unless it has a position."""
         agent = self.agents[event.agent]
         agent.head += 1
@@ -176,7 +176,7 @@ class Events:
                 self.append(event)
                 event.status = status
 
-    def end(self, event: Event, status: str, reason: str | None = None) -> None:
+    def end(self, event: ModelEvent, status: str, reason: str | None = None) -> None:
         """Make an event final or quarantine it."""
         if event.status == "quarantined":
             self.report_quarantine(event)
@@ -189,18 +189,20 @@ class Events:
             event.key.promote(min(waiting, key=lambda other: other.sequence, default=None))
         self._announce(event)
 
-    def report_quarantine(self, event: Event) -> None:
+    def report_quarantine(self, event: ModelEvent) -> None:
         """Stop holding back an event's quarantine, because it has lasted."""
         if event.report_at:
             event.report_at = None
             self._announce(event)
 
-    def _announce(self, event: Event) -> None:
+    def _announce(self, event: ModelEvent) -> None:
         if event.status in event.message.report and not event.report_at:
             self.send_report(event.sender, event, event.status, event.reason)
         self.changed.append(event)
 
-    def send_report(self, to: str, event: Event, status: str, reason: str | None = None) -> None:
+    def send_report(
+        self, to: str, event: ModelEvent, status: str, reason: str | None = None
+    ) -> None:
         if not self.agents[to].removed:
             label = label_report(event.name, status, reason)
             report = self.create(Message(label, project=event.message.project), to)
@@ -208,7 +210,7 @@ class Events:
             if status == "quarantined":
                 event.report = report
 
-    def end_lease(self, event: Event, action: str, delay: int = 0) -> None:
+    def end_lease(self, event: ModelEvent, action: str, delay: int = 0) -> None:
         """End a lease without an ack. `action` is `release`, `ask`, `fail`, `reject` or `timeout`."""
         is_free = action in ("release", "ask")
         event.was_released = action != "timeout"
@@ -235,14 +237,14 @@ class Events:
             event.attempts -= is_free
             self.changed.append(event)
 
-    def withdraw(self, event: Event) -> None:
+    def withdraw(self, event: ModelEvent) -> None:
         """Cancel an event unless it is final. The holder of a lease is only asked to stop."""
         if self.get_status(event) == "claimed":
             event.cancel_requested = True
         else:
             self.cancel_at_once(event)
 
-    def cancel_at_once(self, event: Event, reason: str | None = None) -> None:
+    def cancel_at_once(self, event: ModelEvent, reason: str | None = None) -> None:
         """Cancel an event unless it is final, even under a lease. An expiry that is due wins."""
         if self.get_status(event) not in FINAL:
             event.report_at = None
@@ -261,14 +263,14 @@ class Events:
                 event.until = None
         self.end_due_leases(self.find("claimed", agent=agent))
 
-    def end_due_leases(self, claimed: Iterable[Event]) -> None:
+    def end_due_leases(self, claimed: Iterable[ModelEvent]) -> None:
         for event in claimed:
             if self.has_passed(event.until):
                 event.lapses[event.claim_id] = event.generation
                 self.end_lease(event, "timeout")
         self.follow_changes()
 
-    def follow_questions(self, changed: Iterable[Event]) -> None:
+    def follow_questions(self, changed: Iterable[ModelEvent]) -> None:
         """Cancel the questions of events that have ended, and end the waits for those events."""
         for event in [event for event in changed if event.status not in ACTIVE]:
             if question := event.question:

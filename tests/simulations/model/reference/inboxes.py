@@ -8,7 +8,7 @@ from itertools import takewhile
 from typing import Any
 
 from tests.simulations.model.messages import DAY, PROJECTS, Claim, Claimed, Message, Refused, Settle
-from tests.simulations.model.reference.events import ACTIVE, FINAL, Event, Events
+from tests.simulations.model.reference.events import ACTIVE, FINAL, Events, ModelEvent
 
 HOUR = 3600
 UNLIMITED = 1000
@@ -24,7 +24,7 @@ class Inboxes(Events):
     def publish(self, sender: str, *messages: Message) -> None:
         self.add_events(sender, messages)
 
-    def add_events(self, sender: str | None, messages: Sequence[Message]) -> list[Event]:
+    def add_events(self, sender: str | None, messages: Sequence[Message]) -> list[ModelEvent]:
         """Publish to all recipients or to none."""
         deliveries = [(message, agent) for message in messages for agent in message.to]
         if any(self.agents[agent].removed for _, agent in deliveries):
@@ -40,7 +40,7 @@ class Inboxes(Events):
             raise Refused("InboxFull")
         return events
 
-    def _add_event(self, sender: str | None, message: Message, agent: str) -> Event:
+    def _add_event(self, sender: str | None, message: Message, agent: str) -> ModelEvent:
         event, start = self.create(message, agent), self.now + (message.delay or 0)
         event.sender = sender
         event.expires = message.expires_in and start + message.expires_in
@@ -50,8 +50,8 @@ class Inboxes(Events):
             self.append(event)
         return event
 
-    def _supersede(self, earlier: Sequence[Event], newer: Event) -> None:
-        def get_scope(event: Event) -> object:
+    def _supersede(self, earlier: Sequence[ModelEvent], newer: ModelEvent) -> None:
+        def get_scope(event: ModelEvent) -> object:
             return event.sender, event.agent, event.message.project, event.message.supersedes
 
         for event in earlier:
@@ -61,7 +61,7 @@ class Inboxes(Events):
                 else:
                     self.cancel_at_once(event, "superseded")
 
-    def _exceeds_max_pending(self, new: Event) -> bool:
+    def _exceeds_max_pending(self, new: ModelEvent) -> bool:
         """Return whether the inbox is too full. Reports from the same request do not count."""
         pending = [event for event in self.find("pending", agent=new.agent) if event.sequence]
         scheduled = self.find("scheduled", agent=new.agent) if new.message.delay else []
@@ -170,7 +170,7 @@ class Inboxes(Events):
             self.claims[agent, claim.id] = events
         return {"results": results, "events": events, "reason": None}
 
-    def list_claimable(self, agent: str, projects: Sequence[str] = PROJECTS) -> list[Event]:
+    def list_claimable(self, agent: str, projects: Sequence[str] = PROJECTS) -> list[ModelEvent]:
         """Return the events that the agent can claim now, in claim order."""
         if self._get_allowance(agent) <= 0:
             return []
@@ -190,7 +190,7 @@ class Inboxes(Events):
         used = 0 if self.has_passed(agent.hour_ends) else agent.claims_in_hour
         return (agent.max_claims_per_hour or UNLIMITED) - used
 
-    def _start_lease(self, event: Event, claim: Claim) -> Claimed:
+    def _start_lease(self, event: ModelEvent, claim: Claim) -> Claimed:
         agent = self.agents[event.agent]
         if agent.max_claims_per_hour:
             if self.has_passed(agent.hour_ends):
@@ -201,7 +201,7 @@ class Inboxes(Events):
         return _describe_lease(event)
 
     def grant_lease(
-        self, event: Event, claim_id: str | None, seconds: int, *, resumable: bool
+        self, event: ModelEvent, claim_id: str | None, seconds: int, *, resumable: bool
     ) -> None:
         event.claim_id, event.resumable, event.report = claim_id, resumable, None
         for other in self.events.values():
@@ -242,21 +242,21 @@ class Inboxes(Events):
         }
 
 
-def in_claim_order(events: Sequence[Event], projects: Sequence[str]) -> list[Event]:
+def in_claim_order(events: Sequence[ModelEvent], projects: Sequence[str]) -> list[ModelEvent]:
     """Return those of the events that are in these projects, in claim order."""
     events = [event for event in events if event.message.project in projects]
     return sorted(events, key=lambda event: (-event.message.priority, event.sequence))
 
 
-def _describe_lease(event: Event) -> Claimed:
+def _describe_lease(event: ModelEvent) -> Claimed:
     answer = event.answer and (*event.answer, not event.asks)
     return Claimed(event.name, event.generation, event.attempts, event.position, event.gap, answer)
 
 
-def _is_at_risk(event: Event) -> bool:
+def _is_at_risk(event: ModelEvent) -> bool:
     """Return whether the next attempt is a retry or the last one."""
     return event.attempts > 0 or event.message.max_attempts == 1
 
 
-def _can_prefetch(event: Event) -> bool:
+def _can_prefetch(event: ModelEvent) -> bool:
     return not (_is_at_risk(event) or event.assignment or event.task)

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from tests.simulations.model.messages import TICK, Refused
 from tests.simulations.model.reference.coordination import OPEN_ASSIGNMENT, OPEN_TASK, Coordination
-from tests.simulations.model.reference.events import ACTIVE, FINAL, Event
+from tests.simulations.model.reference.events import ACTIVE, FINAL, ModelEvent
 
 RESTORE_SKIP = 2**20
 
 
-class Model(Coordination):
+class ReferenceModel(Coordination):
     """The whole model. `removals` lists the removed agents whose job has not run yet."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Model(Coordination):
             if question and (event is asker or event is question):
                 self._wait_again(asker, question)
 
-    def _wait_again(self, asker: Event, question: Event) -> None:
+    def _wait_again(self, asker: ModelEvent, question: ModelEvent) -> None:
         is_unused = asker.generation in asker.asked or not asker.attempts
         is_ready = self.get_state(asker) == "claimable" and not self.has_passed(asker.expires)
         if is_unused and is_ready and question.status in ("pending", "claimed"):
@@ -67,12 +67,12 @@ class Model(Coordination):
     def discard(self, name: str) -> None:
         self.end(self._get_quarantined(name), "cancelled")
 
-    def _get_quarantined(self, name: str) -> Event:
+    def _get_quarantined(self, name: str) -> ModelEvent:
         if self.events[name].status != "quarantined":
             raise Refused("ValidationFailed")
         return self.events[name]
 
-    def _may_run_again(self, event: Event, mode: str) -> bool:
+    def _may_run_again(self, event: ModelEvent, mode: str) -> bool:
         if event.rerouted:
             raise Refused("ValidationFailed")
         if self.agents[event.agent].removed:
@@ -105,7 +105,7 @@ class Model(Coordination):
             self.cancel_at_once(event)
         return self.get_status(self.events[name])
 
-    def _find_copies(self, family: str) -> list[Event]:
+    def _find_copies(self, family: str) -> list[ModelEvent]:
         """Return a family's events. A report about them is included only if it was amended."""
         members = [event for event in self.events.values() if event.family == family]
         found = list(members)

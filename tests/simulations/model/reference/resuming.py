@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulations.model.messages import MAX_RETURNED_ATTEMPTS, Claimed, Resume
-from tests.simulations.model.reference.events import Event
+from tests.simulations.model.reference.events import ModelEvent
 from tests.simulations.model.reference.inboxes import UNLIMITED, Inboxes, in_claim_order
 
 
@@ -20,7 +20,7 @@ class Resuming(Inboxes):
             self._resolve(event, request, has_room=len(self.find("claimed", agent=agent)) < limit)
         return self.list_leases(agent, request.id, request.projects)
 
-    def _resolve(self, event: Event, request: Resume, *, has_room: bool) -> None:
+    def _resolve(self, event: ModelEvent, request: Resume, *, has_room: bool) -> None:
         is_last = event.lapses[request.id] == event.generation
         has_failed = event.name in request.failed
         can_go_on = is_last if event.status == "pending" else self._lacks_only_attempts(event)
@@ -41,12 +41,12 @@ class Resuming(Inboxes):
         if is_resumed:
             self.grant_lease(event, request.id, request.lease, resumable=True)
 
-    def _lacks_only_attempts(self, event: Event) -> bool:
+    def _lacks_only_attempts(self, event: ModelEvent) -> bool:
         has_failed_task = event.task and not event.report_at
         has_moved_on = event.is_overtaken or event.rerouted or has_failed_task
         return event.reason == "attempts_exhausted" and not has_moved_on
 
-    def _go_on(self, event: Event) -> None:
+    def _go_on(self, event: ModelEvent) -> None:
         """End an event's retry delay or quarantine."""
         event.report_at = None
         if event.report and self.get_status(event.report) == "pending":
