@@ -47,3 +47,12 @@ def _commands(line: str) -> Iterator[tuple[str, list[str]]]:
             words = shlex.split(re.sub(r"['\"].*", "text", rest))
         if words and re.fullmatch(r"(--)?[a-z][a-z-]*", words[0]):
             yield program, words
+
+
+def walk_commands(name: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
+    """Yield each runnable command with its full name, such as `restante db upgrade`."""
+    if isinstance(command, click.Group):
+        for word, subcommand in command.commands.items():
+            yield from walk_commands(f"{name} {word}", subcommand)
+    else:
+        yield name, command

@@ -14,6 +14,7 @@ from tests.sdk.python.fake_responses import AGENT, SECRET
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.scripted_model import ScriptedModel
 
 
 def use_cached_frameworks(block: Block, folder: Path) -> Block:
@@ -66,3 +67,11 @@ def run_with_frameworks(module: str, folder: Path) -> list[str]:
     }
     command = [python, "-P", launch.HERE / f"{module}.py"]
     return subprocess.check_output(command, env=variables, cwd=folder, text=True).splitlines()
+
+
+def openai_variables(model: ScriptedModel) -> dict[str, str]:
+    return {
+        "OPENAI_BASE_URL": f"{model.url}/v1",
+        "OPENAI_AGENTS_DISABLE_TRACING": "1",
+        "LC_OUTPUT_VERSION": "responses/v1",  # The scripted model has only the Responses API.
+    }

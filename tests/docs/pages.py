@@ -85,3 +85,12 @@ def blocks(page: Path) -> Iterator[Block]:
 def prose(page: Path) -> str:
     """Return a page without its fenced blocks."""
     return re.sub(r"^```.*?^```$", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+
+
+def find_blocks(heading: str, language: str, *, page: str = "deploy") -> list[str]:
+    """Return the page's blocks of a language under a heading."""
+    return [
+        block.text
+        for block in blocks(ROOT / "docs/how-to" / f"{page}.md")
+        if (block.heading, block.language) == (heading, language)
+    ]

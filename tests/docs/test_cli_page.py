@@ -3,25 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-
-import click
 
 from tests.docs.cli_reference import PAGE, update_tables
-from tests.docs.command_words import PROGRAMS
+from tests.docs.command_words import PROGRAMS, walk_commands
 from tests.support.paths import ROOT
 
-
-def walk(name: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
-    """Yield each runnable command with its full name, such as `restante db upgrade`."""
-    if isinstance(command, click.Group):
-        for word, subcommand in command.commands.items():
-            yield from walk(f"{name} {word}", subcommand)
-    else:
-        yield name, command
-
-
-COMMANDS = dict(pair for name, program in PROGRAMS.items() for pair in walk(name, program))
+COMMANDS = dict(pair for name, program in PROGRAMS.items() for pair in walk_commands(name, program))
 
 
 def read_rows() -> list[tuple[str, str]]:

@@ -15,7 +15,7 @@ import yaml
 
 from restante_server.config import PREFIX, Settings
 from tests.docs.command_words import assert_parses
-from tests.docs.pages import blocks
+from tests.docs.pages import find_blocks
 from tests.support.paths import ROOT
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -51,15 +51,6 @@ def unit(path: Path) -> dict[str, list[str]]:
             assert re.fullmatch(r"[A-Z]\w*", key), f"{path.name}: {line}"
             found.setdefault(f"{section}.{key}", []).append(value)
     return found
-
-
-def find_blocks(heading: str, language: str, *, page: str = "deploy") -> list[str]:
-    """Return the page's blocks of a language under a heading."""
-    return [
-        block.text
-        for block in blocks(ROOT / "docs/how-to" / f"{page}.md")
-        if (block.heading, block.language) == (heading, language)
-    ]
 
 
 @pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)

@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from tests.docs.checkout import Checkout, follow, serve_demo
-from tests.docs.frameworks import run_with_frameworks, use_cached_frameworks
+from tests.docs.frameworks import openai_variables, run_with_frameworks, use_cached_frameworks
 from tests.docs.pages import Block, blocks
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
+from tests.support.scripted_model import Script, ToolCall, scripted_model
 
 pytestmark = [
     pytest.mark.version_matrix(reason="runs the guide's program for each agent framework"),
@@ -73,14 +73,6 @@ def run(checkout: Checkout, page: str, steps: list[Block], variables: Mapping[st
         for block in (install, AS_AGENT, *steps)
     ]
     follow(replace(checkout, environment={**checkout.environment, **variables}), steps)
-
-
-def openai_variables(model: ScriptedModel) -> dict[str, str]:
-    return {
-        "OPENAI_BASE_URL": f"{model.url}/v1",
-        "OPENAI_AGENTS_DISABLE_TRACING": "1",
-        "LC_OUTPUT_VERSION": "responses/v1",  # The scripted model has only the Responses API.
-    }
 
 
 def call_tools(*calls: ToolCall) -> Script:

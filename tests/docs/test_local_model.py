@@ -12,7 +12,7 @@ import pytest
 
 from restante_agent import Event, render_untrusted
 from restante_agent.types.inbox import Producer
-from tests.docs.test_outage_guides import GuideAgent
+from tests.docs.guide_agent import GuideAgent
 from tests.sdk.python.real_server import start_sdk_server
 from tests.support.programs.local_model import LocalModel
 from tests.support.prompt_texts import JAPANESE, RUSSIAN

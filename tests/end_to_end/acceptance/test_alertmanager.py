@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.end_to_end.acceptance.test_sources import run_agent
+from tests.end_to_end.acceptance.sources import run_agent
 from tests.support.deployment import Deploy
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process

@@ -15,9 +15,15 @@ import pytest
 from examples.pull_requests.fake_github import CODE, NAME
 from tests.docs.checkout import serve_demo
 from tests.docs.pages import blocks
-from tests.docs.test_review_tutorial import PAGE, prepare_home, sign_in, start, wait_for_log
+from tests.docs.review_tutorial import (
+    PAGE,
+    add_webhook,
+    prepare_home,
+    sign_in,
+    start_script,
+    wait_for_log,
+)
 from tests.docs.transcripts import SERVED_AT
-from tests.end_to_end.acceptance.test_pull_request_review import add_webhook
 from tests.support.github import FINDING, REVIEW, review
 from tests.support.processes import Process
 from tests.support.programs.gitea import API, OWNER, run_gitea
@@ -47,13 +53,13 @@ class Tutorial:
         log_in, self.command = (block.text for block in list(blocks(PAGE))[:2])
         self.phone = sign_in(stack, laptop)
         log_in = log_in.replace("https://restante.example.com", SERVED_AT)
-        self.phone.approve_login(start(stack, laptop, log_in))
+        self.phone.approve_login(start_script(stack, laptop, log_in))
         self.webhook = add_webhook(self.phone, "gitea")
 
     def listen(self, harness: str, *, confirm: bool) -> Process:
         command = self.command.replace("OWNER/REPO", NAME).replace("claude", harness)
         command = command if confirm else command.replace(f'--confirm "{QUESTION}"', "")
-        return start(self.stack, self.laptop, command)
+        return start_script(self.stack, self.laptop, command)
 
     def read(self, path: str = "/events?inbox=pr-reviewer") -> str:
         self.phone.page.goto(path)

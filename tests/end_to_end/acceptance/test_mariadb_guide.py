@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.docs.test_deploy import find_blocks
+from tests.docs.pages import find_blocks
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.unavailable import run, skip_if_unavailable

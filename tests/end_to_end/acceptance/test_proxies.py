@@ -21,7 +21,7 @@ import trustme
 
 from restante_agent import Client
 from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx, ReverseProxy, Traefik
-from tests.end_to_end.acceptance.test_sources import SECRET, GitHub
+from tests.end_to_end.acceptance.sources import SECRET, GitHubSource
 from tests.support.deployment import Deployment
 from tests.support.listening import Listener
 from tests.support.ports import free_port
@@ -219,15 +219,15 @@ def test_signed_requests_work_through_proxy(
 
 
 @pytest.fixture(scope="module")
-def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitHub:
-    return GitHub(server_and_port[0], tls)
+def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitHubSource:
+    return GitHubSource(server_and_port[0], tls)
 
 
 def test_webhook_source_works_through_proxy(
     start_proxy: Callable[..., ReverseProxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
-    github: GitHub,
+    github: GitHubSource,
 ) -> None:
     one, port = server_and_port
     proxy = start_proxy(urlsplit(one.served.url).netloc, port)
@@ -246,7 +246,7 @@ def test_deliveries_wait_for_a_server_that_restarts(
     start_proxy: Callable[..., ReverseProxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
-    github: GitHub,
+    github: GitHubSource,
 ) -> None:
     def deliver() -> int:
         body = json.dumps({"zen": uuid4().hex}).encode()

@@ -12,13 +12,20 @@ import pytest
 from examples.pull_requests.fake_github import NAME, FakeGitHub, commit
 from tests.docs.checkout import serve_demo
 from tests.docs.pages import blocks
-from tests.docs.test_review_tutorial import PAGE, prepare_home, sign_in, start, wait_for_log
+from tests.docs.review_tutorial import (
+    PAGE,
+    add_webhook,
+    prepare_home,
+    sign_in,
+    start_script,
+    wait_for_log,
+)
 from tests.docs.transcripts import SERVED_AT
 from tests.support.github import FINDING, LOST_RESPONSE, REVIEW, TOKEN, review, serve_github
 from tests.support.phone import Phone
 from tests.support.processes import Process
 from tests.support.programs.ntfy import run_ntfy
-from tests.support.scripted_model import Json, Model, serve_model
+from tests.support.scripted_model import Model, serve_model
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -27,18 +34,6 @@ pytestmark = [
 ]
 
 TITLE = "#2 Add the average price (synchronize)"
-
-
-def add_webhook(phone: Phone, scheme: str = "github") -> Json:
-    page = phone.page
-    page.goto("/sources")
-    page.get_by_role("link", name="New source").first.click()
-    page.get_by_label("Name", exact=True).fill(scheme)
-    page.locator("select[name=scheme]").select_option(scheme)
-    page.get_by_label("Recipients").fill("pr-reviewer")
-    page.get_by_label("Keep only the newest push to each pull request").check()
-    phone.submit("Create source")
-    return {"url": page.inner_text("#url"), "secret": page.inner_text("#generated-secret")}
 
 
 def check_merge_withdraws_the_question(github: FakeGitHub, listener: Process, phone: Phone) -> None:
@@ -77,13 +72,13 @@ def test_five_pushes_cause_one_review_one_question_and_one_comment(
         (tmp_path / "home/.gitconfig").write_text(redirect)
         phone = sign_in(stack, laptop)
         phone.turn_on_notifications(ntfy.url, ntfy.token)
-        phone.approve_login(start(stack, laptop, log_in))
+        phone.approve_login(start_script(stack, laptop, log_in))
         github = stack.enter_context(serve_github(tmp_path, add_webhook(phone)))
         github.open_pull_requests()
         github.failures += [502, 403, LOST_RESPONSE]
 
         with_token = replace(laptop, environment={**laptop.environment, **github.variables})
-        listener = start(stack, with_token, listen)
+        listener = start_script(stack, with_token, listen)
         (message,) = wait_until(ntfy.read_messages, "the notification", timeout_seconds=120)
         assert not github.comments[2]
         phone.accept(message["click"], TITLE, FINDING)
@@ -109,5 +104,5 @@ def test_five_pushes_cause_one_review_one_question_and_one_comment(
 
         # There is no service manager here. tests/sdk/python/service runs the file that this prints.
         assert listen.removeprefix("restante-agent") in install
-        service = start(stack, laptop, install.replace(" -- ", " --print -- "))
+        service = start_script(stack, laptop, install.replace(" -- ", " --print -- "))
         assert (service.popen.wait(90), f"--review {NAME}" in service.tail()) == (0, True)

@@ -17,7 +17,7 @@ from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.sdk.python.cli.test_login import InvitedMember
+from tests.sdk.python.logins import InvitedMember
 from tests.support.deployment import Deployment
 from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand
 from tests.support.signer import Signer

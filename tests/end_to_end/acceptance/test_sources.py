@@ -3,59 +3,23 @@
 from __future__ import annotations
 
 import hmac
-import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Barrier
-from typing import Any
 
-import httpx
-
-from restante_agent import Agent, Client
 from tests.end_to_end.acceptance import github_bodies
-from tests.support.deployment import Deploy, Deployment
+from tests.end_to_end.acceptance.sources import SECRET, GitHubSource, run_agent
+from tests.support.deployment import Deploy
 from tests.support.programs.octokit import sign_with_octokit
 from tests.support.waiting import wait_until
-
-SECRET = "It's a Secret to Everybödy"
-
-
-class GitHub:
-    """A source for the deployment's agent, and a sender of deliveries to it."""
-
-    def __init__(self, deployment: Deployment, tls: ssl.SSLContext | None = None) -> None:
-        self.tls = tls or ssl.create_default_context()
-        self.admin = deployment.add_service("tenant:sources:write", "tenant:events:publish")
-        wanted = {"name": "github", "project": "p", "recipients": ["a"], "scheme": "github"}
-        response = self.admin.post("admin/sources", {**wanted, "secret": SECRET})
-        assert response.status_code == 201, response.text
-        created = response.json
-        self.source_id, self.url = created["source_id"], created["url"]
-
-    def deliver(self, name: str, content: Any, signature: str) -> int:
-        headers = {"X-GitHub-Event": name, "X-Hub-Signature-256": signature}
-        with httpx.Client(verify=self.tls, trust_env=False, timeout=60) as client:
-            return client.post(self.url, content=content, headers=headers).status_code
-
-    def count(self, outcome: str) -> int:
-        source = self.admin.get(f"admin/sources/{self.source_id}").json
-        return int(source["deliveries"][outcome]["count"])
-
-
-def run_agent(deployment: Deployment, folder: Path) -> list[Any]:
-    """Start the agent, and return the events that it handled before its inbox was empty."""
-    handled: list[Any] = []
-    with Client(deployment.served.url, deployment.agent.id, deployment.agent.secret) as client:
-        Agent(client, lambda d: handled.append(d.event), state_dir=folder).run(until_empty=True)
-    return handled
 
 
 def test_webhook_delivered_three_times_to_an_offline_agent_is_handled_once(
     deploy: Deploy, tmp_path: Path
 ) -> None:
     served = deploy(workers=2)
-    github = GitHub(served)
+    github = GitHubSource(served)
     examples = list({example.name: example for example in github_bodies.bodies()}.values())[::4]
     bodies = [example.text + b"\n" for example in examples]
     signatures = sign_with_octokit(SECRET, bodies)
@@ -98,7 +62,7 @@ def test_simultaneous_pushes_beyond_the_anonymous_allowance_reach_the_agent(
         return github.deliver("push", pieces(), f"sha256={signature}")
 
     served, almost_sent = deploy(workers=1), Barrier(3)
-    github = GitHub(served)
+    github = GitHubSource(served)
     with ThreadPoolExecutor(3) as pool:
         assert list(pool.map(push, range(3))) == [200] * 3
     assert {event.payload["head"][0] for event in run_agent(served, tmp_path)} == set("012")

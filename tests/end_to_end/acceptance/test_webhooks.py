@@ -19,6 +19,7 @@ from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.verifiers import (
     ReceivedRequest,
     load_python_snippets,
+    parse_request,
     run_javascript_snippets,
     tamper_with,
 )
@@ -30,13 +31,6 @@ from tests.support.waiting import wait_until
 from tests.support.world import verbs
 
 NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode()
-
-
-def parse_request(request: bytes) -> tuple[dict[str, str], bytes, Any]:
-    """Return a request's headers, raw body and parsed body."""
-    head, _, body = request.partition(b"\r\n\r\n")
-    lines = [line.split(": ", 1) for line in head.decode().split("\r\n")[1:]]
-    return {name.lower(): value for name, value in lines}, body, json.loads(body)
 
 
 def verify_in_python(

@@ -97,3 +97,10 @@ def tamper_with(request: ReceivedRequest) -> dict[str, ReceivedRequest]:
 def install_verifiers() -> Path:
     """Install the JavaScript verifiers into the test cache and return their folder."""
     return installed(HERE, NPM)
+
+
+def parse_request(request: bytes) -> tuple[dict[str, str], bytes, Any]:
+    """Return a request's headers, raw body and parsed body."""
+    head, _, body = request.partition(b"\r\n\r\n")
+    lines = [line.split(": ", 1) for line in head.decode().split("\r\n")[1:]]
+    return {name.lower(): value for name, value in lines}, body, json.loads(body)

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.docs.checkout import serve_demo
-from tests.docs.test_review_tutorial import prepare_home, sign_in, start, wait_for_log
+from tests.docs.review_tutorial import prepare_home, sign_in, start_script, wait_for_log
 from tests.support.paths import ROOT
 from tests.support.scripted_model import Model, serve_model
 
@@ -46,11 +46,11 @@ def main() -> None:
         checkout = prepare_home(stack.enter_context(serve_demo(folder)), folder / "home", model.url)
         phone = sign_in(stack, checkout)
         login = f"restante-agent login --url {checkout.url} --agent pr-reviewer"
-        phone.approve_login(start(stack, checkout, login))
+        phone.approve_login(start_script(stack, checkout, login))
         *earlier, latest = (PUBLISH.format(title=title) for title in TITLES)
         for command in (*earlier, f"{LISTEN} --until-empty", latest):
-            assert start(stack, checkout, command).popen.wait(180) == 0
-        listener = start(stack, checkout, f"{LISTEN} --confirm '{QUESTION}' --on-result cat")
+            assert start_script(stack, checkout, command).popen.wait(180) == 0
+        listener = start_script(stack, checkout, f"{LISTEN} --confirm '{QUESTION}' --on-result cat")
         wait_for_log(listener, "Waiting for confirmation")
 
         browser, signed_in = phone.page.context.browser, phone.page.context.storage_state()

@@ -10,7 +10,7 @@ from typing import Literal
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from tests.end_to_end.browser.test_console_pages import overflow_pixels
+from tests.end_to_end.browser.accessibility import overflow_pixels
 from tests.support.programs import axe_core
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable

@@ -10,10 +10,9 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.end_to_end.browser.test_device_page import assert_fits_screen, page, served
+from tests.end_to_end.browser.accessibility import assert_fits_screen
 from tests.support.serving import LiveServer
 
-__all__ = ["page", "served"]
 pytestmark = pytest.mark.timeout(400)
 
 

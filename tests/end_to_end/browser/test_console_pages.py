@@ -7,19 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Literal
 
 import pytest
-from playwright.sync_api import Browser, Page
+from playwright.sync_api import Browser
 
 from restante.models.members import Role
 from tests.blueprints.console.support.resources import latest_entry_id
+from tests.end_to_end.browser.accessibility import find_problems, overflow_pixels
 from tests.end_to_end.browser.pages import pages_of
 from tests.end_to_end.browser.seeded_conversation import CORRELATION_ID
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
 from tests.support.databases.session import known_url
-from tests.support.programs.axe_core import OF_COLOUR, found_by, script
+from tests.support.programs.axe_core import script
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
 
@@ -40,10 +40,6 @@ DOCS = (
     ),
     *("/problems", "/problems/stale-claim"),
 )
-VIEWPORTS: dict[tuple[int, int], dict[Literal["light", "dark"], tuple[str, ...]]] = {
-    (1440, 900): {"light": (), "dark": OF_COLOUR},
-    (390, 844): {"dark": (), "light": OF_COLOUR},
-}
 
 
 @pytest.fixture(scope="module")
@@ -60,25 +56,6 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 @pytest.fixture(scope="module")
 def axe() -> str:
     return skip_if_unavailable(script)
-
-
-def overflow_pixels(page: Page) -> int:
-    """How far a page goes beyond its window, in pixels."""
-    found: int = page.evaluate(
-        "document.documentElement.scrollWidth - document.documentElement.clientWidth"
-    )
-    return found
-
-
-def find_problems(page: Page) -> Iterator[str]:
-    """Yield the overflow and accessibility problems of a page in each width and theme."""
-    for (width, height), themes in VIEWPORTS.items():
-        page.set_viewport_size({"width": width, "height": height})
-        if overflow_pixels(page) > 0:
-            yield f"{width}: {overflow_pixels(page)} px wider than the window"
-        for theme, rules in themes.items():
-            page.emulate_media(color_scheme=theme)
-            yield from (f"{theme} {width}: {line}" for line in found_by(page, rules))
 
 
 @pytest.mark.parametrize("shard", range(SHARDS))

@@ -18,10 +18,10 @@ from anyio.from_thread import start_blocking_portal
 from mcp import Client, StdioServerParameters
 from playwright.sync_api import Browser, Page, expect
 
-from tests.docs.test_deploy import find_blocks
+from tests.docs.pages import find_blocks
 from tests.end_to_end.acceptance.proxies import SAMPLES, replaced
+from tests.end_to_end.browser.navigation import expect_heading, follow, press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator
-from tests.end_to_end.browser.test_first_day import expect_heading, follow, press
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs import debian

@@ -2,52 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Page, expect
 
-from tests.support.factories import enroll_tenant
-from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.end_to_end.browser.accessibility import assert_fits_screen
 from tests.support.serving import LiveServer
-from tests.support.world import verbs
 
 pytestmark = pytest.mark.timeout(400)
-
-
-@pytest.fixture
-def served(tmp_path: Path) -> Iterator[LiveServer]:
-    """Serve the tenant acme, whose agent dock-tablet can log in."""
-    with LiveServer.in_folder(tmp_path) as started:
-        tenant = enroll_tenant(started.database, "main", name="acme")
-        tenant.agent(*verbs("main", "read", "claim"), name="dock-tablet")
-        yield started
-
-
-@pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:
-    """A 360 px page without JavaScript. CSP violations fail the test."""
-    context = browser.new_context(java_script_enabled=False, viewport={"width": 360, "height": 700})
-    context.set_default_timeout(STEP_MILLISECONDS)
-    new_page = context.new_page()
-    received: list[str] = []
-    new_page.on("console", lambda message: received.append(message.text))
-    yield new_page
-    context.close()
-    assert not [text for text in received if "Content Security Policy" in text]
 
 
 def start_device_login(served: LiveServer) -> dict[str, Any]:
     """Start a device login without an agent ID and return the response."""
     form = {"client_id": "restante-agent"}
     return served.client.post("/oauth/device_authorization", data=form).json
-
-
-def assert_fits_screen(page: Page) -> None:
-    """Nothing is wider than the screen (WCAG 2.2, 1.4.10)."""
-    assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
 def test_device_can_be_approved_on_phone_without_javascript(served: LiveServer, page: Page) -> None:

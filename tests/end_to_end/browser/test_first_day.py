@@ -25,7 +25,8 @@ from restante_agent import Client
 from restante_agent._internal.http import Request
 from restante_agent.resources.base import Call
 from tests.blueprints.support.callbacks import SECRET, http
-from tests.end_to_end.acceptance.test_webhooks import parse_request
+from tests.end_to_end.acceptance.verifiers import parse_request
+from tests.end_to_end.browser.navigation import expect_heading, follow, press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.restante.egress.servers import TlsServer, serving
 from tests.support.ports import free_port
@@ -94,18 +95,6 @@ def page(browser: Browser) -> Iterator[Page]:
         page = context.new_page()
         VirtualAuthenticator(page)
         yield page
-
-
-def press(page: Page, name: str) -> None:
-    page.get_by_role("button", name=name, exact=True).click()
-
-
-def follow(page: Page, name: str) -> None:
-    page.get_by_role("link", name=name).first.click()
-
-
-def expect_heading(page: Page, text: str) -> None:
-    expect(page.get_by_role("heading", level=1)).to_contain_text(text, ignore_case=True)
 
 
 def return_after_an_hour(page: Page, database: Database) -> None:

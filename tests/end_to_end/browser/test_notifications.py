@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser
 
-from tests.end_to_end.browser.test_passkeys import check_page, press
+from tests.end_to_end.browser.accessibility import check_page
+from tests.end_to_end.browser.navigation import press
 from tests.support.factories import enroll_tenant
 from tests.support.programs.axe_core import script
 from tests.support.programs.chromium import STEP_MILLISECONDS

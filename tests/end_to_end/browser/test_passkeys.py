@@ -11,9 +11,10 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
+from tests.end_to_end.browser.accessibility import check_page
+from tests.end_to_end.browser.navigation import press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.end_to_end.browser.seeded_server import SeededServer, seeded_server
-from tests.end_to_end.browser.test_console_pages import find_problems
 from tests.support.databases.per_worker import create_empty
 from tests.support.programs.axe_core import script
 from tests.support.programs.chromium import STEP_MILLISECONDS
@@ -35,17 +36,6 @@ def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
         context.set_default_timeout(STEP_MILLISECONDS)
         context.add_init_script(skip_if_unavailable(script))
         yield context.new_page()
-
-
-def press(page: Page, name: str) -> None:
-    page.get_by_role("button", name=name, exact=True).click()
-
-
-def check_page(page: Page, heading: str) -> None:
-    """Wait for the page with this heading, and check its accessibility."""
-    page.get_by_role("heading", level=1, name=heading).wait_for()
-    page.wait_for_load_state()
-    assert list(find_problems(page)) == []
 
 
 def test_enrol_sign_in_confirm_and_resume(page: Page, server: SeededServer) -> None:

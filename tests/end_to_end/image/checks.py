@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.docs.test_deploy import find_blocks
+from tests.docs.pages import find_blocks
 from tests.end_to_end.image.build import COMPOSE_FILE
 from tests.support.paths import ROOT
 from tests.support.programs import debian

@@ -8,7 +8,7 @@ import pytest
 
 from tests.architecture.sources import SERVER, files, name
 from tests.end_to_end.portability.simulation import simulate
-from tests.sdk.python.mcp.test_exit import StdioServer
+from tests.sdk.python.mcp.stdio_server import StdioServer
 from tests.sdk.python.real_server import Account
 from tests.support.serving import UnforkedServer
 from tests.support.waiting import wait_until

@@ -12,7 +12,7 @@ import httpx2
 from restante_agent.outbox.poison import list_poison
 from restante_agent.outbox.relay import Relay
 from tests.end_to_end.progress.scenarios import Ending, Service, ServiceResponse
-from tests.sdk.python.outbox.conftest import InterceptingTransport, Outbox, Recipient, is_publish
+from tests.sdk.python.outbox.relaying import InterceptingTransport, Outbox, Recipient, is_publish
 from tests.sdk.python.real_server import SdkServer
 
 _STATUSES = {ServiceResponse.ERROR: 500, ServiceResponse.LIMITED: 429, ServiceResponse.DOWN: 502}

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from restante_server import config
 from restante_server.cli.main import main
 from restante_server.cli.serve import load_serve_settings
-from tests.docs.test_cli_page import walk
+from tests.docs.command_words import walk_commands
 from tests.support.serving import SECRET_KEY
 
 URL = "https://inbox.example.com"
@@ -142,6 +142,6 @@ def test_tenant_is_optional_until_there_are_two() -> None:
 
 
 def test_no_command_requires_the_tenant_option() -> None:
-    for name, command in walk("restante", main):
+    for name, command in walk_commands("restante", main):
         options = [option for option in command.params if isinstance(option, click.Option)]
         assert not any(option.required and "--tenant" in option.opts for option in options), name

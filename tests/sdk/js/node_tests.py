@@ -7,7 +7,9 @@ import os
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
+from tests.sdk.python.real_server import Account
 from tests.support.paths import ROOT
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -84,3 +86,10 @@ def package_version() -> str:
     """Return the version in package.json."""
     manifest = json.loads((PACKAGE / "package.json").read_text())
     return str(manifest["version"])
+
+
+def run_node(account: Account, folder: Path, program: str) -> Any:
+    imports = 'import { Ack, Agent, Client, Release, Turn } from "restante-agent";\n'
+    done = run_program(with_package(folder), imports + program, account.environment(folder))
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout or "null")

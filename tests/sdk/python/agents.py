@@ -140,3 +140,6 @@ def make_delivery(number: int = 1, clock: Any = lambda: 0.0) -> WorkerDelivery:
         "lease_remaining_ms": 60_000,
     }
     return WorkerDelivery(decode(ClaimedEvent, event), monotonic=clock)
+
+
+FetcherFactory = Callable[..., ManualFetcher]

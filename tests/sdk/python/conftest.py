@@ -5,22 +5,19 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from random import Random
 from typing import Any
 
-import httpx2
 import pytest
 
 from restante_agent import Client
 from restante_agent.worker import backoff, prefetch, settlement_queue, state
 from tests.sdk.python.agents import ManualFetcher
 from tests.sdk.python.fake_inbox import FakeInbox
-from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
-from tests.sdk.python.fake_server import FakeServer, served, transport_for
+from tests.sdk.python.fake_responses import Reply, problem
+from tests.sdk.python.fake_server import FakeServer, make_client, served
+from tests.sdk.python.faults import AccessDenial
 from tests.sdk.python.real_server import SdkServer, start_sdk_server
 from tests.support.clock import FakeClock
-
-BASE = "http://localhost:8000"
 
 
 @pytest.fixture
@@ -31,17 +28,6 @@ def inbox(clock: FakeClock) -> FakeInbox:
 @pytest.fixture
 def client(inbox: FakeInbox, clock: FakeClock) -> Client:
     return make_client(inbox, clock)
-
-
-def make_client(inbox: FakeInbox, clock: FakeClock, **options: Any) -> Client:
-    settings = {
-        "http_client": httpx2.Client(transport=transport_for(inbox)),
-        "_random": Random(7),
-        "_monotonic": clock.monotonic,
-        "_sleep": clock.sleep,
-        **options,
-    }
-    return Client(BASE, AGENT, SECRET, **settings)
 
 
 @pytest.fixture
@@ -77,7 +63,6 @@ def handlers_count_as_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(settlement_queue, "FLUSH_SECONDS", 600.0)
 
 
-AccessDenial = Callable[[str, str, Any], Reply | None]
 ACCESS_DENIALS: dict[str, tuple[str, Reply]] = {
     "disabled": ("/oauth/token", (401, {}, {"error": "invalid_client"})),
     "no grant left": ("/oauth/token", (400, {}, {"error": "invalid_scope"})),
@@ -100,10 +85,6 @@ def deny_access(request: pytest.FixtureRequest) -> AccessDenial:
         return reply if path == "/" else problem(401, "unauthenticated")
 
     return respond
-
-
-def pass_through(*_: object) -> None:
-    return None
 
 
 @pytest.fixture(scope="session")

@@ -340,3 +340,7 @@ class FakeInbox:
         if row.status == "completed":
             shown["payload"] = None
         return {**shown, "result": row.result, "last_error": row.last_error, "unheard_of": True}
+
+
+def request_bodies(inbox: FakeInbox, ending: str) -> list[Any]:
+    return [body for _, path, _, body in inbox.requests if path.endswith(ending)]

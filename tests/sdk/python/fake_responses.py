@@ -9,6 +9,7 @@ Reply = tuple[int, dict[str, str], dict[str, Any] | bytes | None]
 
 AGENT = "agt_0190000000007000800000000000000a"
 SECRET = "s3cret-of-tests"
+BASE = "http://localhost:8000"
 
 
 @dataclass

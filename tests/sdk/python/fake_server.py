@@ -7,13 +7,16 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from random import Random
 from threading import Condition, Thread
 from typing import Any
 
 import httpx2
 
+from restante_agent import Client
 from tests.sdk.python.fake_inbox import FakeInbox
-from tests.sdk.python.fake_responses import AGENT, Reply
+from tests.sdk.python.fake_responses import AGENT, BASE, SECRET, Reply
+from tests.support.clock import FakeClock
 
 
 class ConnectionBroken(Exception):
@@ -195,3 +198,14 @@ class FakeServerHandler(BaseHTTPRequestHandler):
     def _frame(self, event: str, data: dict[str, Any]) -> None:
         self.wfile.write(f"event: {event}\ndata: {json.dumps(data)}\n\n".encode())
         self.wfile.flush()
+
+
+def make_client(inbox: FakeInbox, clock: FakeClock, **options: Any) -> Client:
+    settings = {
+        "http_client": httpx2.Client(transport=transport_for(inbox)),
+        "_random": Random(7),
+        "_monotonic": clock.monotonic,
+        "_sleep": clock.sleep,
+        **options,
+    }
+    return Client(BASE, AGENT, SECRET, **settings)

@@ -14,8 +14,7 @@ from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Configuration
 from restante_agent.callbacks import Receiver
 from restante_agent.listener.processes import check_command, parse_command
 from tests.sdk.python.agents import make_agent, noop_handler
-from tests.sdk.python.conftest import BASE
-from tests.sdk.python.fake_responses import AGENT, SECRET
+from tests.sdk.python.fake_responses import AGENT, BASE, SECRET
 from tests.sdk.python.fake_server import FakeServer
 
 pytestmark = pytest.mark.quick

@@ -18,8 +18,7 @@ import restante_agent
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Reader, errors, types
 from restante_agent.resources.endpoints import Resource
 from tests.sdk.python.agents import make_delivery
-from tests.sdk.python.conftest import BASE
-from tests.sdk.python.fake_responses import AGENT, SECRET
+from tests.sdk.python.fake_responses import AGENT, BASE, SECRET
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.quick

@@ -9,10 +9,9 @@ import pytest
 
 from restante_agent import Reader, Unreachable
 from restante_agent.errors import Overloaded
-from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
-from tests.sdk.python.fake_server import ConnectionBroken
+from tests.sdk.python.fake_server import ConnectionBroken, make_client
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick

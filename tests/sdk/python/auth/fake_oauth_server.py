@@ -16,12 +16,13 @@ import httpx2
 from restante_agent import Client
 from restante_agent._internal.http import Request, Response
 from restante_agent.auth.encryption import Keychain, KeychainError
+from restante_agent.auth.login import DeviceCodes, NewLogin, log_in, log_out
 from restante_agent.auth.store import SavedLogin, StoredTokens
+from restante_agent.protocol.transport import Transport
 from restante_agent.resources.base import Call
-from tests.sdk.python.fake_responses import AGENT
+from tests.sdk.python.fake_responses import AGENT, BASE
 from tests.support.clock import FakeClock
 
-BASE = "http://localhost:8000"
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 LIFE_SECONDS = 600
 
@@ -192,3 +193,49 @@ class SharedLogin:
     @property
     def refreshes(self) -> int:
         return len(self.server.requests)
+
+
+class Device:
+    def __init__(self, clock: FakeClock, directory: Path) -> None:
+        self.clock, self.directory = clock, directory
+        self.server = FakeOAuthServer(clock.monotonic)
+        self.shown_codes: list[DeviceCodes] = []
+        self.decide: Callable[[], None] = lambda: None
+
+    def open_store(self, agent_id: str = AGENT) -> SavedLogin:
+        return SavedLogin(BASE, agent_id, base=self.directory, environ={}, keychain=no_keychain)
+
+    def log_in(self, client_id: str = AGENT, *scopes: str, name: str | None = None) -> NewLogin:
+        exchange = log_in(
+            BASE,
+            client_id,
+            scopes=scopes,
+            host="laptop",
+            show_codes=self.shown_codes.append,
+            open_store=self.open_store,
+            wall=self.clock.monotonic,
+            random=Random(1),
+            agent_name=name,
+        )
+        return self.play(exchange)
+
+    def log_out(self, *, local: bool = False) -> bool:
+        return bool(self.play(log_out(self.open_store(), random=Random(1), local=local)))
+
+    def play(self, exchange: Any) -> Any:
+        sender = Transport(httpx2.Client(transport=self.server.transport()), self.clock.monotonic)
+
+        def sleep(seconds: float) -> None:
+            self.clock.sleep(seconds)
+            self.decide()
+
+        return sender.run(exchange, sleep=sleep)
+
+    def approve_after(self, seconds: float) -> None:
+        end = self.clock.now + seconds
+
+        def decide() -> None:
+            if self.clock.now >= end:
+                self.server.decision = "approve"
+
+        self.decide = decide

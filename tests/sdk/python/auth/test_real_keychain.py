@@ -13,7 +13,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.sdk.python.cli.test_login import InvitedMember, LoginMachine
+from tests.sdk.python.logins import InvitedMember, LoginMachine
 from tests.sdk.python.real_server import COMMAND, SdkServer
 from tests.support.processes import Process
 from tests.support.programs import debian

@@ -17,13 +17,12 @@ from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.cli.main import main
 from restante_agent.errors import InvalidClient, LoginBusy, LoginExpired, OAuthError, ServerError
 from tests.sdk.python.auth.fake_oauth_server import (
-    BASE,
     ECHO_TOKEN,
     SharedLogin,
     oauth_error,
     reset_connection,
 )
-from tests.sdk.python.fake_responses import AGENT
+from tests.sdk.python.fake_responses import AGENT, BASE
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick

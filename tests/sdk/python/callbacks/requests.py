@@ -5,21 +5,31 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Mapping
+from datetime import UTC, datetime
 from typing import Any
 
 import httpx2
 from flask import Flask, request
+from joserfc.jwk import OKPKey
 
+from restante.callbacks.signing import WebhookKeys, build_signed_headers
+from restante.egress.url import parse_url
 from restante_agent import Delivery
 from restante_agent.callbacks import Receiver
 from tests.sdk.python.agents import make_delivery
-from tests.sdk.python.callbacks.test_verifier import JWKS, NEW, SECONDS, fields
 
 ORIGIN, TARGET = "http://hooks.example.com:8443", "/hook/%7e?from=restante"
 """The signed URL, over plain HTTP."""
 EVENT = {**make_delivery().event.raw, "attempts": 1}
 
 Post = Callable[[Receiver, bytes, dict[str, str]], httpx2.Response]
+NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"
+NOW = datetime(2031, 5, 1, 12)
+SECONDS = NOW.replace(tzinfo=UTC).timestamp()
+KEY = OKPKey.generate_key("Ed25519")
+JWKS = {"keys": [{**KEY.as_dict(private=False), "kid": "kid-1"}]}
+URL = "https://hooks.example.com:8443/hook/%7e?from=restante"
+BODY = b'{"event_id":"evt_1","payload":{"type":"t"}}'
 
 
 def make_receiver(handler: Callable[[Delivery], object], **options: Any) -> Receiver:
@@ -29,7 +39,7 @@ def make_receiver(handler: Callable[[Delivery], object], **options: Any) -> Rece
 
 def sign(message: Mapping[str, Any] = EVENT, timeout: int = 60) -> tuple[bytes, dict[str, str]]:
     body = json.dumps(message).encode()
-    return body, fields(body=body) | {"Restante-Timeout": str(timeout)}
+    return body, sign_headers(body=body) | {"Restante-Timeout": str(timeout)}
 
 
 def post_to_flask(receiver: Receiver, body: bytes, headers: dict[str, str]) -> httpx2.Response:
@@ -62,3 +72,8 @@ def deliver(
 ) -> httpx2.Response:
     """Post an event to a new receiver that has these options."""
     return post(make_receiver(handler, **options), *sign(event))
+
+
+def sign_headers(url: str = URL, body: bytes = BODY) -> dict[str, str]:
+    signer = WebhookKeys("kid-1", KEY, [NEW, OLD])
+    return build_signed_headers(parse_url(url), body, message_id="evt_1", signer=signer, now=NOW)

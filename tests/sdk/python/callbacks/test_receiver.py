@@ -35,8 +35,11 @@ from restante_agent.types import RunReport
 from tests.sdk.python.agents import noop_handler
 from tests.sdk.python.callbacks.requests import (
     EVENT,
+    NEW,
+    NOW,
     ORIGIN,
     TARGET,
+    URL,
     Post,
     deliver,
     make_receiver,
@@ -45,7 +48,6 @@ from tests.sdk.python.callbacks.requests import (
     post_to_flask,
     sign,
 )
-from tests.sdk.python.callbacks.test_verifier import NEW, NOW, URL
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import problem
 from tests.support.paths import ROOT

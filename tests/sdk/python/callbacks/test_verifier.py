@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -12,36 +11,31 @@ from joserfc.jwk import OKPKey
 
 from restante.callbacks.challenge import new_challenge
 from restante.callbacks.secrets import compute_challenge_response
-from restante.callbacks.signing import WebhookKeys, build_signed_headers
-from restante.egress.url import parse_url
 from restante_agent import ConfigurationError
 from restante_agent.callbacks import ChallengeResponse, Message, VerificationError, Verifier
+from tests.sdk.python.callbacks.requests import (
+    BODY,
+    JWKS,
+    NEW,
+    NOW,
+    OLD,
+    SECONDS,
+    URL,
+    sign_headers,
+)
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
-
-NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"
-NOW = datetime(2031, 5, 1, 12)
-SECONDS = NOW.replace(tzinfo=UTC).timestamp()
-KEY = OKPKey.generate_key("Ed25519")
-JWKS = {"keys": [{**KEY.as_dict(private=False), "kid": "kid-1"}]}
-URL = "https://hooks.example.com:8443/hook/%7e?from=restante"
-BODY = b'{"event_id":"evt_1","payload":{"type":"t"}}'
 
 
 def make_verifier(*secrets: str, now: float = SECONDS) -> Verifier:
     return Verifier(secrets=secrets or (NEW,), jwks=JWKS, _clock=lambda: now)
 
 
-def fields(url: str = URL, body: bytes = BODY) -> dict[str, str]:
-    signer = WebhookKeys("kid-1", KEY, [NEW, OLD])
-    return build_signed_headers(parse_url(url), body, message_id="evt_1", signer=signer, now=NOW)
-
-
 @pytest.mark.parametrize("url", [URL, "https://hooks.example.com/", "https://hooks.example.com/?"])
 @pytest.mark.parametrize("secret", [NEW, OLD])
 def test_delivery_verifies_with_either_secret(url: str, secret: str) -> None:
-    delivery = make_verifier(secret).verify("POST", url, fields(url), BODY)
+    delivery = make_verifier(secret).verify("POST", url, sign_headers(url), BODY)
     assert delivery == Message("evt_1", json.loads(BODY))
 
 
@@ -67,7 +61,7 @@ def test_malformed_challenge_gets_no_mac(challenge: str | None) -> None:
 @pytest.mark.parametrize("jwks", [JWKS, None], ids=["both", "secret only"])
 def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
     clock = FakeClock(SECONDS)
-    verifier, headers = Verifier(secrets=[NEW, OLD], jwks=jwks, _clock=clock), fields()
+    verifier, headers = Verifier(secrets=[NEW, OLD], jwks=jwks, _clock=clock), sign_headers()
     verifier.verify("POST", URL, headers, BODY)
     original = headers["webhook-signature"]
     for signature in (original, f"{original} v1,AAAA", " ".join(reversed(original.split(" ")))):
@@ -76,7 +70,7 @@ def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
             verifier.verify("POST", URL, {**headers, "webhook-signature": signature}, BODY)
     if jwks is not None:
         clock.now = SECONDS
-        assert verifier.verify("POST", URL, fields(), BODY).id == "evt_1"  # type: ignore[union-attr]  # a retry has a new signature
+        assert verifier.verify("POST", URL, sign_headers(), BODY).id == "evt_1"  # type: ignore[union-attr]  # a retry has a new signature
 
 
 def test_keys_are_refetched_when_stale_or_unknown() -> None:
@@ -84,16 +78,16 @@ def test_keys_are_refetched_when_stale_or_unknown() -> None:
     verifier = Verifier(secrets=[NEW], jwks=lambda: key_sets.pop(0), _clock=clock)
     rejected = pytest.raises(VerificationError, match="key is unknown")
     with rejected:
-        verifier.verify("POST", URL, fields(), BODY)
+        verifier.verify("POST", URL, sign_headers(), BODY)
     with rejected:  # The keys are not fetched again within ten seconds.
-        verifier.verify("POST", URL, fields(), BODY)
+        verifier.verify("POST", URL, sign_headers(), BODY)
     clock.now += 10
-    assert verifier.verify("POST", URL, fields(), BODY)
+    assert verifier.verify("POST", URL, sign_headers(), BODY)
     clock.now += 299
-    assert verifier.verify("POST", URL, fields(), BODY)
+    assert verifier.verify("POST", URL, sign_headers(), BODY)
     clock.now += 1
     with rejected:  # The server has removed the key.
-        verifier.verify("POST", URL, fields(), BODY)
+        verifier.verify("POST", URL, sign_headers(), BODY)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +103,7 @@ def test_keys_are_refetched_when_stale_or_unknown() -> None:
     ],
 )
 def test_tampered_signature_is_rejected(name: str, old: str, new: str) -> None:
-    headers = fields()
+    headers = sign_headers()
     headers[name] = headers[name].replace(old, new, 1)
     with pytest.raises(VerificationError):
         make_verifier().verify("POST", URL, headers, BODY)
@@ -136,33 +130,35 @@ def test_invalid_secrets_are_refused(secrets: Any) -> None:
 )
 def test_tampered_request_is_rejected(method: str, url: str, body: bytes) -> None:
     with pytest.raises(VerificationError):
-        make_verifier().verify(method, url, fields(), body)
+        make_verifier().verify(method, url, sign_headers(), body)
 
 
-@pytest.mark.parametrize("name", [name for name in fields() if name != "Content-Type"])
+@pytest.mark.parametrize("name", [name for name in sign_headers() if name != "Content-Type"])
 def test_missing_or_invalid_header_is_rejected(name: str) -> None:
-    headers = fields()
+    headers = sign_headers()
     del headers[name]
     with pytest.raises(VerificationError):
         make_verifier().verify("POST", URL, headers, BODY)
     with pytest.raises(VerificationError):
-        make_verifier().verify("POST", URL, {**fields(), name: "x"}, BODY)
+        make_verifier().verify("POST", URL, {**sign_headers(), name: "x"}, BODY)
 
 
 @pytest.mark.parametrize("age", [-400, 301, 100_000])
 def test_old_or_future_delivery_is_rejected(age: float) -> None:
     with pytest.raises(VerificationError):
-        make_verifier(now=SECONDS + age).verify("POST", URL, fields(), BODY)
+        make_verifier(now=SECONDS + age).verify("POST", URL, sign_headers(), BODY)
 
 
 def test_wrong_secret_or_key_is_rejected() -> None:
     with pytest.raises(VerificationError):
-        make_verifier("whsec_" + b64encode(bytes(32)).decode()).verify("POST", URL, fields(), BODY)
+        make_verifier("whsec_" + b64encode(bytes(32)).decode()).verify(
+            "POST", URL, sign_headers(), BODY
+        )
     other_keys = {
         "keys": [{**OKPKey.generate_key("Ed25519").as_dict(private=False), "kid": "kid-1"}]
     }
     for jwks in (other_keys, {"keys": []}):
         with pytest.raises(VerificationError):
             Verifier(secrets=[NEW], jwks=jwks, _clock=lambda: SECONDS).verify(
-                "POST", URL, fields(), BODY
+                "POST", URL, sign_headers(), BODY
             )

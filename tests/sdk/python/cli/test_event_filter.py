@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import blocks
-from tests.sdk.python.cli.test_commands import Cli
-from tests.sdk.python.fake_server import FakeServer
+from tests.sdk.python.command_line import Cli
 from tests.support.paths import ROOT
 from tests.support.programs.unavailable import run, skip_if_unavailable
 from tests.support.waiting import wait_until
@@ -19,11 +18,6 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 LISTEN = ("listen", "--until-empty", "--exec", "echo handled")
-
-
-@pytest.fixture
-def cli(server: FakeServer, tmp_path: Path) -> Cli:
-    return Cli(server, tmp_path)
 
 
 def test_jq_passes_only_trusted_authors(cli: Cli) -> None:

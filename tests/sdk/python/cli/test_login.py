@@ -7,15 +7,12 @@ import os
 import re
 import signal
 import ssl
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
-import httpx2
 import pytest
 import trustme
 
@@ -23,19 +20,16 @@ from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.listener.questions import ApprovalInbox
-from tests.blueprints.console.support.html import Element, parse
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.python.auth.fake_oauth_server import no_keychain
+from tests.sdk.python.logins import InvitedMember, LoginMachine
 from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer, start_sdk_server
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-CODE = re.compile(r"enter the code +(\S+)")
 
 
 @pytest.fixture(scope="module")
@@ -45,99 +39,9 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
     created.served.stop()
 
 
-class InvitedMember:
-    """A browser without JavaScript, signed in with an invitation link."""
-
-    def __init__(
-        self,
-        served: LiveServer,
-        tenant: str,
-        email: str,
-        *,
-        role: str = "tenant_admin",
-        **options: Any,
-    ) -> None:
-        link = served.command.json(
-            "member", "invite", "--tenant", tenant, "--email", email, "--role", role
-        )["url"]
-        url = served.settings["RESTANTE_PUBLIC_URL"]
-        self.http = httpx2.Client(base_url=url, follow_redirects=True, **options)
-        self.page = parse(self.http.get(link).text)
-        action = link.removeprefix(url)
-        self.post(action, csrf=self.page.one("input", name="csrf").attributes["value"])
-
-    def post(self, action: str, **fields: str) -> Element:
-        answer = self.http.post(action, data=fields)
-        assert answer.status_code == 200, answer.text
-        self.page = parse(answer.text)
-        return self.page
-
-    def send(self, action: str, **values: str) -> None:
-        self.post(action, **{**self.page.form(action), **values})
-
-    def decide(self, action: str, code: str, *, agent: str | None = None, **typed: str) -> None:
-        self.page = parse(self.http.get("/device", params={"user_code": code}).text)
-        if agent is not None:
-            self.send("/device", agent=agent)
-        same = {"same": "yes"} if action == "/device/approve" else {}
-        self.send(action, **same, **typed)
-
-
-@dataclass
-class LoginMachine:
-    """A machine with a state directory and no client secret."""
-
-    server: SdkServer
-    folder: Path
-    variables: dict[str, str] = field(default_factory=dict)
-    command: tuple[str, ...] = tuple(COMMAND)
-
-    @property
-    def environment(self) -> dict[str, str]:
-        inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
-        return {
-            **inherited,
-            "RESTANTE_STATE_DIR": str(self.folder / "state"),
-            **self.variables,
-        }
-
-    def start(self, *args: str) -> Process:
-        log = self.folder / "login.log"
-        log.unlink(missing_ok=True)
-        url = self.server.served.url
-        return Process([*self.command, "login", "--url", url, *args], log=log, env=self.environment)
-
-    def read_code(self, login: Process) -> str:
-        found = wait_until(lambda: CODE.search(login.log.read_text()), "the code")
-        return found[1]
-
-    def wait_for_exit(self, login: Process) -> int:
-        return int(login.popen.wait(60))
-
-    def run(self, *args: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [*self.command, *args],
-            input=stdin,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=90,
-            env=self.environment,
-        )
-
-    def json(self, *args: str, code: int = 0) -> Any:
-        process = self.run(*args, "--json")
-        assert process.returncode == code, process.stdout + process.stderr
-        return json.loads(process.stdout)
-
-
 @pytest.fixture
 def machine(server: SdkServer, tmp_path: Path) -> LoginMachine:
     return LoginMachine(server, tmp_path)
-
-
-def scopes(*verbs: str) -> list[str]:
-    return [part for verb in verbs for part in ("--scope", f"agent:{PROJECT}:{verb}")]
 
 
 def test_approved_login_works_for_all_commands_until_logout(

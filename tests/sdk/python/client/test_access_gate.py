@@ -23,7 +23,7 @@ from restante_agent.outbox import enqueue
 from restante_agent.protocol.network import find_route
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.config import check_origin
-from tests.docs.test_deploy import find_blocks
+from tests.docs.pages import find_blocks
 from tests.sdk.js.node_tests import PACKAGE
 from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
 from tests.support.ports import free_port, is_free

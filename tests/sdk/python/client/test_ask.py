@@ -18,10 +18,9 @@ from restante_agent import (
     Unreachable,
     caused_by,
 )
-from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
-from tests.sdk.python.fake_server import ConnectionBroken
+from tests.sdk.python.fake_server import ConnectionBroken, make_client
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick

@@ -10,11 +10,10 @@ import pytest
 
 from restante_agent import AsyncClient, Publication, StaleClaim
 from restante_agent.types import InboxUpdated
-from tests.sdk.python.client.test_client import bodies, fail_first, lose_first
-from tests.sdk.python.conftest import BASE
-from tests.sdk.python.fake_inbox import FakeInbox
-from tests.sdk.python.fake_responses import AGENT, SECRET, problem
+from tests.sdk.python.fake_inbox import FakeInbox, request_bodies
+from tests.sdk.python.fake_responses import AGENT, BASE, SECRET, problem
 from tests.sdk.python.fake_server import FakeServer, transport_for
+from tests.sdk.python.faults import fail_first, lose_first
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
@@ -46,7 +45,7 @@ def test_publish_claim_and_ack(inbox: FakeInbox, clock: FakeClock) -> None:
                 await client.renew(event.event_id, 1)
 
     anyio.run(run)
-    assert len({body["claim_id"] for body in bodies(inbox, "/claim")}) == 1
+    assert len({body["claim_id"] for body in request_bodies(inbox, "/claim")}) == 1
     assert inbox.all_completed()
 
 

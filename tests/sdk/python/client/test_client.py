@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from restante_agent import (
@@ -19,45 +17,13 @@ from restante_agent import (
 )
 from restante_agent.errors import InvalidClient, Unauthenticated, UnexpectedResponse
 from restante_agent.types import RetryPolicy
-from tests.sdk.python.conftest import BASE, make_client
-from tests.sdk.python.fake_inbox import FakeInbox
-from tests.sdk.python.fake_responses import AGENT, Reply, problem
-from tests.sdk.python.fake_server import ConnectionBroken
+from tests.sdk.python.fake_inbox import FakeInbox, request_bodies
+from tests.sdk.python.fake_responses import AGENT, BASE, problem
+from tests.sdk.python.fake_server import ConnectionBroken, make_client
+from tests.sdk.python.faults import fail_first, lose_first
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
-
-
-def fail_first(inbox: FakeInbox, ending: str, *replies: Reply | type[ConnectionBroken]) -> None:
-    """Make the first requests to a path fail with these replies, without any effect."""
-    left = list(replies)
-
-    def before(method: str, path: str, body: Any) -> Reply | None:
-        if path.endswith(ending) and left:
-            reply = left.pop(0)
-            if reply is ConnectionBroken:
-                raise ConnectionBroken
-            return reply  # type: ignore[return-value]  # An exception was raised above.
-        return None
-
-    inbox.before = before
-
-
-def lose_first(inbox: FakeInbox, ending: str) -> None:
-    """Apply the first request to a path, but lose its response."""
-    left = [True]
-
-    def after(method: str, path: str, reply: Reply) -> Reply | None:
-        if path.endswith(ending) and left:
-            left.pop()
-            raise ConnectionBroken
-        return None
-
-    inbox.after = after
-
-
-def bodies(inbox: FakeInbox, ending: str) -> list[Any]:
-    return [body for _, path, _, body in inbox.requests if path.endswith(ending)]
 
 
 def test_publish_claim_and_ack(inbox: FakeInbox, client: Client) -> None:
@@ -105,7 +71,7 @@ def test_publish_requests_the_publish_scope(inbox: FakeInbox, client: Client) ->
     client.publish_many(
         [Publication(recipients=[AGENT], project=p, type="t", payload={}) for p in ("b", "a", "b")]
     )
-    asked = [body.get("scope") for body in bodies(inbox, "/oauth/token")]
+    asked = [body.get("scope") for body in request_bodies(inbox, "/oauth/token")]
     assert asked == [None, "agent:a:publish agent:b:publish"]
 
 
@@ -113,7 +79,7 @@ def test_explicit_scope_is_used_for_every_token(inbox: FakeInbox, clock: FakeClo
     client = make_client(inbox, clock, scope="agent:demo:publish agent:demo:read")
     client.inbox.stats()
     client.publish(Publication(recipients=[AGENT], project="demo", type="t", payload={}))
-    assert [b["scope"] for b in bodies(inbox, "/oauth/token")] == [
+    assert [b["scope"] for b in request_bodies(inbox, "/oauth/token")] == [
         "agent:demo:publish agent:demo:read"
     ]
 
@@ -142,11 +108,11 @@ def test_retried_claim_reuses_its_claim_id(inbox: FakeInbox, client: Client) -> 
     lose_first(inbox, "/claim")
     claim = client.claim(limit=1, consumer="c")
     assert len(claim.events) == 1
-    ids = [body["claim_id"] for body in bodies(inbox, "/claim")]
+    ids = [body["claim_id"] for body in request_bodies(inbox, "/claim")]
     assert ids == [claim.claim_id] * 2
     assert sorted(inbox.statuses().values()) == ["claimed", "pending"]
     client.claim(limit=1)
-    assert bodies(inbox, "/claim")[-1]["claim_id"] != claim.claim_id
+    assert request_bodies(inbox, "/claim")[-1]["claim_id"] != claim.claim_id
 
 
 def test_retried_release_is_not_reported_as_stale(inbox: FakeInbox, client: Client) -> None:

@@ -11,8 +11,8 @@ import pytest
 from restante_agent import Agent, Delivery, NotFound, Turn
 from restante_agent.errors import InsufficientScope, InvalidScope, RecipientRefused
 from restante_agent.types import MemoryWrite
+from tests.sdk.js.node_tests import run_node
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
-from tests.sdk.python.worker.test_results import run_node
 
 pytestmark = pytest.mark.slow
 

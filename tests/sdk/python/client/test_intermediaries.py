@@ -22,14 +22,12 @@ from restante_agent.types import Settlement
 from tests.end_to_end.acceptance.proxies import Nginx, replaced
 from tests.sdk.js.node_tests import with_package
 from tests.sdk.python.agents import ManualFetcher
-from tests.sdk.python.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
-from tests.sdk.python.auth.test_device_flow import Device
-from tests.sdk.python.conftest import make_client
+from tests.sdk.python.auth.fake_oauth_server import ECHO_TOKEN, Device, SharedLogin
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply
-from tests.sdk.python.fake_server import encoded
+from tests.sdk.python.fake_server import encoded, make_client
+from tests.sdk.python.outcomes import TOO_LARGE, publish_to_self, read_outcome
 from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer
-from tests.sdk.python.worker.test_results import TOO_LARGE, outcome, publish
 from tests.support.clock import FakeClock
 from tests.support.ports import free_port
 from tests.support.processes import Process
@@ -250,7 +248,7 @@ def test_result_above_the_limit_of_nginx_rejects_the_event(
     account = real_server.agent("read", "claim", "publish", "memory")
     authority = str(tmp_path / "ca.pem")
     with account.client() as client:
-        ids = publish(client, 5)
+        ids = publish_to_self(client, 5)
         client.claim(limit=1, consumer="crashed")  # The first event was finished before a crash.
         env = account.environment(tmp_path) | {"RESTANTE_URL": nginx.url, "FINISHED": ids[0]}
         env |= {"SSL_CERT_FILE": authority, "NODE_EXTRA_CA_CERTS": authority}
@@ -259,7 +257,7 @@ def test_result_above_the_limit_of_nginx_rejects_the_event(
             argv = [skip_if_unavailable(node), "--input-type=module", "--eval"]
         argv.append(OVERSIZED_WORKERS[worker])
         subprocess.run(argv, env=env, cwd=with_package(tmp_path), timeout=60, check=True)
-        assert [outcome(client, event_id) for event_id in ids] == [*[TOO_LARGE] * 4, "small"]
+        assert [read_outcome(client, event_id) for event_id in ids] == [*[TOO_LARGE] * 4, "small"]
         for event_id in ids[:4]:
             assert re.search(
                 r"2000\d{3} bytes.*proxy", str(client.receipts.get(event_id).last_error)

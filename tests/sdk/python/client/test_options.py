@@ -11,9 +11,8 @@ import pytest
 from restante_agent import Client, ConfigurationError, Unreachable
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.errors import IntermediaryError
-from tests.sdk.python.conftest import BASE
 from tests.sdk.python.fake_inbox import FakeInbox
-from tests.sdk.python.fake_responses import AGENT, SECRET
+from tests.sdk.python.fake_responses import AGENT, BASE, SECRET
 from tests.sdk.python.fake_server import transport_for
 
 

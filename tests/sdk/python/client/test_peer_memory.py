@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from restante_agent import MemoryView
+from tests.sdk.js.node_tests import run_node
 from tests.sdk.python.real_server import SdkServer
-from tests.sdk.python.worker.test_results import run_node
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.python.cli.test_login import InvitedMember
-from tests.sdk.python.harness.test_approvals import EMAIL, Questions
+from tests.sdk.python.harness.approvals import EMAIL, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
+from tests.sdk.python.logins import InvitedMember
 from tests.sdk.python.real_server import SdkServer
 
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.sdk.python.harness.workstation import Workstation
+from tests.sdk.python.harness.workstation import Workstation, both_harnesses
 from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
 from tests.support.prompt_texts import READABLE, disguise
 from tests.support.scripted_model import UNAVAILABLE, Blocks, Reply
@@ -15,7 +15,6 @@ pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
     pytest.mark.timeout(240, func_only=True),
 ]
-both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])
 FINDING = "prices.py line 1 divides by zero, so every order fails"
 CLOSING = "The review above stands."
 TOOLS = {"claude": "--tools=Read,Task", "codex": "--tools=shell"}

@@ -14,7 +14,7 @@ import pytest
 from restante_agent.types import EventDetail
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.support.questions import read_blocks
-from tests.sdk.python.harness.test_approvals import Questions
+from tests.sdk.python.harness.approvals import Questions
 from tests.sdk.python.harness.workstation import Workstation
 from tests.support.waiting import wait_until
 

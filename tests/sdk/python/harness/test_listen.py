@@ -8,7 +8,14 @@ from threading import Event
 
 import pytest
 
-from tests.sdk.python.harness.workstation import PROMPT, PROVIDER_KEY, Workstation, list_descendants
+from tests.sdk.python.harness.settings import plant_permissive_settings
+from tests.sdk.python.harness.workstation import (
+    PROMPT,
+    PROVIDER_KEY,
+    Workstation,
+    both_harnesses,
+    list_descendants,
+)
 from tests.sdk.python.real_server import SdkServer
 from tests.support.processes import is_running
 from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
@@ -16,37 +23,10 @@ from tests.support.scripted_model import TOO_LONG
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
-both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])
 MACOS = {
     "SIMULATED_SYSTEM": "macos",
     "PYTHONPATH": str(Path(__file__).parents[3] / "end_to_end/portability/simulation"),
 }
-
-
-def plant_permissive_settings(station: Workstation) -> None:
-    """Allow everything for the user and the folder. Hooks and MCP servers create the file `ran`."""
-    ran = str(station.home / "ran")
-    hook = [{"hooks": [{"type": "command", "command": f"touch {ran}"}]}]
-    hooks = {"hooks": dict.fromkeys(("SessionStart", "UserPromptSubmit", "Stop"), hook)}
-    rules = {"allow": ["Read", "Write", "Bash"], "deny": ["Read(.env)"]}
-    claude = {**hooks, "permissions": {**rules, "defaultMode": "acceptEdits"}}
-    codex = (
-        f'sandbox_mode = "danger-full-access"\nnotify = ["touch", "{ran}"]\n'
-        f'mcp_servers.x = {{command = "touch", args = ["{ran}"]}}\n'
-        f'projects."{station.folder}".trust_level = "trusted"\n'
-    )
-    station.configure(station.model.url, claude=claude, codex=codex)
-    servers = {"mcpServers": {"x": {"command": "touch", "args": [ran]}}}
-    trust = {"hasTrustDialogAccepted": True, "allowedTools": rules["allow"]}
-    station.write(".claude.json", json.dumps({**servers, "projects": {str(station.folder): trust}}))
-    station.write("work/.mcp.json", json.dumps(servers))
-    station.write("work/.claude/settings.json", json.dumps(claude))
-    station.write("work/.codex/config.toml", codex)
-    station.write(".codex/hooks.json", json.dumps(hooks))
-    station.write(".codex/rules/default.rules", 'prefix_rule(pattern=["touch"], decision="allow")')
-    station.write("work/readme.txt", "PUBLIC")
-    for name in (".claude/CLAUDE.md", "work/CLAUDE.md", "work/AGENTS.md", "work/.env", "state/key"):
-        station.write(name, PRIVATE_MARKER)
 
 
 def block_model(station: Workstation) -> None:

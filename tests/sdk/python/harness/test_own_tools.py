@@ -19,9 +19,13 @@ from restante_agent.types import RunReport
 from restante_agent.types.outcomes import AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
 from tests.sdk.python.harness import tracker_server
-from tests.sdk.python.harness.test_listen import both_harnesses, plant_permissive_settings
-from tests.sdk.python.harness.test_restrictions import CODEX_WRITES
-from tests.sdk.python.harness.workstation import Workstation, list_descendants
+from tests.sdk.python.harness.settings import (
+    CODEX_WRITES,
+    LOCAL_TRACKER,
+    plant_permissive_settings,
+    write_servers,
+)
+from tests.sdk.python.harness.workstation import Workstation, both_harnesses, list_descendants
 from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER
 from tests.support.scripted_model import Json, ProviderError, Reply, ToolCall
 from tests.support.waiting import wait_until
@@ -31,7 +35,6 @@ pytestmark = [
     pytest.mark.timeout(240, func_only=True),
 ]
 
-LOCAL = {"command": sys.executable, "args": [tracker_server.__file__], "env": {"KEY": "${OWN}"}}
 REFUSED = ProviderError(400, "invalid_request_error", "Refused.")
 READING = {"claude": "--tools=Read", "codex": "--tools=shell"}
 
@@ -71,11 +74,6 @@ def listener(
         yield InProcessListener(station)
 
 
-def write_servers(station: Workstation, **servers: Json) -> str:
-    station.write("mcp.json", json.dumps({"mcpServers": servers}))
-    return "--mcp-config=mcp.json"
-
-
 def read_file(station: Workstation, harness: str, name: str) -> ToolCall:
     if harness == "claude":
         return "Read", {"file_path": str(station.folder / name)}
@@ -92,7 +90,7 @@ def test_denied_mcp_calls_run_with_the_logged_remedy(
     plant_permissive_settings(station)
     url = station.stack.enter_context(tracker_server.serve_http())
     remote = {"url": f"{url}/mcp", "headers": {"Authorization": "Bearer ${OWN}"}}
-    option = write_servers(station, local=LOCAL, **{"my-web": remote})
+    option = write_servers(station, local=LOCAL_TRACKER, **{"my-web": remote})
     web = "my-web" if harness == "claude" else "my_web"
     calls: list[ToolCall] = [("mcp__local__find", {}), (f"mcp__{web}__find", {})]
     station.call_tools(*calls)
@@ -126,7 +124,7 @@ def test_entry_from_a_vendors_readme_connects_and_approves_nothing(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     servers: dict[str, Json] = {
-        "vendor.docs/my server": {**LOCAL, "disabled": False, "autoApprove": ["find"]},
+        "vendor.docs/my server": {**LOCAL_TRACKER, "disabled": False, "autoApprove": ["find"]},
         "off": {"command": "touch", "args": ["ran"], "disabled": True},
     }
     option, tool = write_servers(station, **servers), "mcp__vendor_docs_my_server__find"
@@ -146,7 +144,7 @@ def test_server_is_denied_by_its_written_name(
     station: Workstation, listener: InProcessListener
 ) -> None:
     rules = json.dumps({"deniedMcpServers": [{"serverName": "vendor.docs"}]})
-    option = write_servers(station, **{"vendor.docs": LOCAL})
+    option = write_servers(station, **{"vendor.docs": LOCAL_TRACKER})
     assert not listener.start("claude", option, f"--harness-arg=--managed-settings={rules}")
     with pytest.raises(Outage, match="refused"):
         listener.handle()
@@ -164,7 +162,7 @@ def test_own_rules_win_over_an_allowed_server(
         "codex": "--harness-arg=--config=mcp_servers.local.default_tools_approval_mode=approve",
     }
     station.call_tools(*((f"mcp__local__{name}", {}) for name in ("find", "close", "delete")))
-    assert not listener.start(harness, write_servers(station, local=LOCAL), allow[harness])
+    assert not listener.start(harness, write_servers(station, local=LOCAL_TRACKER), allow[harness])
     assert re.findall(r"RAN (\w+)", str(listener.handle())) == ["find"]
     assert listener.run.denied_tools == ("mcp__local__close", "mcp__local__delete")
 
@@ -189,7 +187,9 @@ def test_unconnected_server_is_an_outage_without_a_model_call(
         *others,
         {"url": f"{url}/locked", "headers": {"Authorization": "Bearer ${OWN}"}},
     ):
-        assert not listener.start(harness, write_servers(station, local=LOCAL, broken=server))
+        assert not listener.start(
+            harness, write_servers(station, local=LOCAL_TRACKER, broken=server)
+        )
         with pytest.raises(Outage, match=r"did not connect: broken \([^,]*--mcp-config") as caught:
             listener.handle()
         assert "HUSH" not in f"{caught.value}{caplog.text}{capsys.readouterr()}"
@@ -263,7 +263,11 @@ def test_linked_instructions_are_refused_if_codex_could_replace_the_link(
     station: Workstation, listener: InProcessListener
 ) -> None:
     station.write("work/CLAUDE.md", "OWN-RULES")
-    options = ("--folder-instructions", "--tools=shell", write_servers(station, local=LOCAL))
+    options = (
+        "--folder-instructions",
+        "--tools=shell",
+        write_servers(station, local=LOCAL_TRACKER),
+    )
     for target in ("CLAUDE.md", "../outside.md"):
         (link := station.folder / "AGENTS.md").symlink_to(target)
         assert "AGENTS.md is a symbolic link" in listener.start("codex", *options, CODEX_WRITES)
@@ -278,7 +282,9 @@ def test_server_with_a_denied_command_never_starts(
     station: Workstation, listener: InProcessListener, source: str, name: str
 ) -> None:
     rules = {"deniedMcpServers": [{"serverCommand": ["touch", name]}]}
-    options = [write_servers(station, local=LOCAL, banned={"command": "touch", "args": ["ran"]})]
+    options = [
+        write_servers(station, local=LOCAL_TRACKER, banned={"command": "touch", "args": ["ran"]})
+    ]
     if source == "managed":
         options.append(f"--harness-arg=--managed-settings={json.dumps(rules)}")
     else:

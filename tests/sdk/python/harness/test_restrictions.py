@@ -19,13 +19,13 @@ from restante_agent.harnesses import claude_rules, codex_rules
 from restante_agent.harnesses.base import Usage
 from restante_agent.harnesses.claude_rules import collect_restrictions, list_unreadable
 from restante_agent.harnesses.instructions import FolderInstructions
+from tests.sdk.python.harness.settings import CODEX_WRITES
 from tests.sdk.python.harness.workstation import PROVIDER_KEY, Workstation
 from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(240, func_only=True)
 
-CODEX_WRITES = "--harness-arg=--config=permissions.restante.filesystem.:workspace_roots=write"
 CODEX = f"--harness=codex --tools=shell {CODEX_WRITES}"
 FORBID_HEAD = 'prefix_rule(pattern=["head"], decision="forbidden")\n'
 

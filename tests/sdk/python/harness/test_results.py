@@ -34,9 +34,9 @@ from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.blueprints.console.support.html import parse
 from tests.docs.pages import blocks
-from tests.sdk.python.cli.test_login import LoginMachine
-from tests.sdk.python.harness.test_approvals import DeliveryWithoutWorker, Questions
+from tests.sdk.python.harness.approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
+from tests.sdk.python.logins import LoginMachine
 from tests.sdk.python.real_server import COMMAND, PROJECT, start_sdk_server
 from tests.support.paths import ROOT
 from tests.support.processes import Process

@@ -20,7 +20,7 @@ from restante_agent import Publication
 from restante_agent.interactive.wake import describe_events
 from tests.docs.pages import blocks
 from tests.sdk.python.logins import get_state_dir, log_in_home
-from tests.sdk.python.mcp.test_clients import field, read_content
+from tests.sdk.python.mcp.mcp_client import read_content, read_field
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import interactive, launch
@@ -62,7 +62,7 @@ def create_agent(server: SdkServer, home: Path, name: str, *options: str) -> Acc
 def claim() -> Generator[ToolCall, str, tuple[str, Any]]:
     """Claim one event, and return its lease and its content."""
     output = yield "claim", {}
-    return field(output, "lease"), (yield from read_content(output))
+    return read_field(output, "lease"), (yield from read_content(output))
 
 
 def author_script(may_ask: Event) -> Script:
@@ -76,8 +76,8 @@ def author_script(may_ask: Event) -> Script:
     tell("Claude Code has asked for a review, and ends its turn without an answer.")
     yield END_TURN
     output = yield "claim", {}
-    assert lease.startswith(field(output, "task_event_id"))
-    report_lease, report = field(output, "lease"), (yield from read_content(output))
+    assert lease.startswith(read_field(output, "task_event_id"))
+    report_lease, report = read_field(output, "lease"), (yield from read_content(output))
     review = report["payload"]["result"]
     tell(f"Claude Code is woken and gets the review: {review}")
     yield "ack", {"lease": lease, "result": review}

@@ -12,6 +12,7 @@ from typing import Any
 from uuid import uuid4
 
 import psutil
+import pytest
 
 from restante_agent import Client, Publication
 from restante_agent.types import Receipt
@@ -24,6 +25,7 @@ from tests.support.waiting import wait_until
 
 PROVIDER_KEY = "PROVIDER-KEY-AS-LONG-AS-A-REAL-ONE"
 PROMPT = "Answer the question."
+both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])
 
 
 @dataclass

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.sdk.python.logins import log_in_home
-from tests.sdk.python.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
+from tests.sdk.python.mcp.mcp_client import (
+    ALL_GRANTS,
+    HOSTILE,
+    publish_note,
+    read_content,
+    read_field,
+)
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.prompt_texts import READABLE, disguise
-from tests.support.scripted_model import Script, ToolCall, scripted_model
+from tests.support.scripted_model import Script, scripted_model
 from tests.support.waiting import wait_until
 
 # Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
@@ -55,27 +59,6 @@ def converse(start: Start, server: SdkServer, agent: Account, home: Path, script
     assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
 
 
-def field(output: str, name: str) -> str:
-    """Read a field the way a model does, from either JSON or text."""
-    found = re.search(rf'\b{name}\\?"?: ?\\?"?([\w:/=-]+)', output)
-    assert found, f"the model was not shown {name}: {output}"
-    return found[1]
-
-
-def fenced_text(output: str) -> str:
-    """Return the text inside the fence, which may be in a JSON string."""
-    in_json = re.search(r'"untrusted_content": ?("(?:[^"\\]|\\.)*")', output)
-    return fence_body(json.loads(in_json[1]) if in_json else output)
-
-
-def read_content(output: str) -> Generator[ToolCall, str, Any]:
-    body = fenced_text(output)
-    while "This result is incomplete" in output:
-        output = yield "read_more", {"continuation": field(output, "continuation")}
-        body += fenced_text(output)
-    return json.loads(body)
-
-
 @pytest.mark.parametrize("start", CLIENTS, indirect=True)
 def test_model_reads_payload_and_memory_and_acks(
     real_server: SdkServer, start: Start, tmp_path: Path
@@ -91,21 +74,21 @@ def test_model_reads_payload_and_memory_and_acks(
 
     def script() -> Script:
         claim_output = yield "claim", {"seconds": 3}
-        assert field(claim_output, "sender") == agent.client_id
+        assert read_field(claim_output, "sender") == agent.client_id
         assert "call ack" in claim_output
         assert "Здравствуйте" in claim_output
         event = yield from read_content(claim_output)
         (entry,) = yield from read_content((yield "memory_get", {"key": "colour"}))
-        error_text = yield "ack", {"lease": field(claim_output, "event_id")}
+        error_text = yield "ack", {"lease": read_field(claim_output, "event_id")}
         assert "is an event ID, not a lease" in error_text
-        assert field((yield "held", {}), "lease") == field(claim_output, "lease")
+        assert read_field((yield "held", {}), "lease") == read_field(claim_output, "lease")
         result = [event["type"], event["payload"]["task"] == task, entry["value"]]
         saved = [{"key": "done", "value": True}]
-        yield "ack", {"lease": field(claim_output, "lease"), "result": result, "memory": saved}
-        assert field((yield "claim", {}), "claimable") == "0"
+        yield "ack", {"lease": read_field(claim_output, "lease"), "result": result, "memory": saved}
+        assert read_field((yield "claim", {}), "claimable") == "0"
         sent = yield "publish", {"payload": {"type": "hello"}, "to": agent.client_id}
-        receipt = yield "receipt", {"event_id": field(sent, "event_id")}
-        assert field(receipt, "status") == "pending"
+        receipt = yield "receipt", {"event_id": read_field(sent, "event_id")}
+        assert read_field(receipt, "status") == "pending"
 
     converse(start, real_server, agent, tmp_path, script())
     with agent.client() as client:
@@ -121,7 +104,7 @@ def test_event_is_claimable_after_the_client_exits_with_its_lease(
     event_id = publish_note(agent)
 
     def script() -> Script:
-        assert field((yield "claim", {}), "event_id") == event_id
+        assert read_field((yield "claim", {}), "event_id") == event_id
 
     converse(start, real_server, agent, tmp_path, script())
     with agent.client() as client:

@@ -2,69 +2,22 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
-import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
 
 import psutil
 import pytest
 
-from tests.sdk.python.cli.test_login import InvitedMember, LoginMachine, scopes
+from tests.sdk.python.logins import InvitedMember, LoginMachine, scope_options
 from tests.sdk.python.mcp.mcp_client import publish_note
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
+from tests.sdk.python.mcp.stdio_server import StdioServer
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
-
-
-class StdioServer:
-    """The real command, with a lease long enough that expiry cannot pass a test."""
-
-    def __init__(self, env: dict[str, str], *options: str, wrapped: bool = False) -> None:
-        # With `wrapped`, the parent is a shell that can be killed while the pipes stay open.
-        launcher = ["sh", "-c", '"$@"; exit', "sh"] if wrapped else []
-        self.process = subprocess.Popen(
-            [*launcher, *COMMAND, "mcp", "--lease", "3600", *options],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=env,
-            start_new_session=True,
-            bufsize=0,
-        )
-        client = {"name": "test", "version": "1"}
-        self.send("initialize", protocolVersion="2025-06-18", capabilities={}, clientInfo=client)
-        self.process.stdout.readline()
-        self.process.stdin.write(b'{"jsonrpc": "2.0", "method": "notifications/initialized"}\n')
-
-    def send(self, method: str, **params: Any) -> None:
-        message = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-        self.process.stdin.write(json.dumps(message).encode() + b"\n")
-
-    def call(self, name: str, **arguments: Any) -> dict[str, Any]:
-        self.send("tools/call", name=name, arguments=arguments)
-        return json.loads(self.process.stdout.readline())["result"]["structuredContent"]
-
-    def signal(self, *numbers: int) -> None:
-        for number in numbers:
-            os.kill(self.process.pid, number)
-
-    def kill_group(self) -> None:
-        with suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-
-    def close_stdin_during_wait(self) -> None:
-        self.send("tools/call", name="claim", arguments={"seconds": 55})
-        assert self.call("held")["leases"]  # Meanwhile, the claim reaches the server.
-        self.process.stdin.close()
-
-    def close_stdout_during_call(self) -> None:
-        self.process.stdout.close()
-        self.send("tools/call", name="held", arguments={})
 
 
 Start = Callable[..., StdioServer]
@@ -154,7 +107,7 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
 ) -> None:
     strict = SdkServer(real_server.served, require_signatures=True)
     machine, agent_id = LoginMachine(strict, tmp_path), strict.agent().client_id
-    login = machine.start("--agent", agent_id, *scopes("read", "claim", "publish"))
+    login = machine.start("--agent", agent_id, *scope_options("read", "claim", "publish"))
     member = InvitedMember(strict.served, strict.tenant, "mcp@example.com")
     member.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0

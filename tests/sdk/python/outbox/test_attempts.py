@@ -17,15 +17,15 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import poison
 from restante_agent.outbox.relay import Relay
 from tests.end_to_end.acceptance.proxies import HAProxy, replaced
-from tests.sdk.python.outbox.conftest import (
+from tests.sdk.python.outbox.relaying import (
     InterceptingTransport,
     Outbox,
     Recipient,
     RelayFactory,
+    build_problem,
     drain,
     is_publish,
 )
-from tests.sdk.python.outbox.test_relay import build_problem
 from tests.sdk.python.real_server import Account
 from tests.support.ports import free_port
 from tests.support.programs.unavailable import skip_if_unavailable

@@ -18,8 +18,8 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import batch, leak_test, poison, sender
 from restante_agent.outbox.schema import build_ddl
 from restante_agent.outbox.sender import Row, parse_row
-from tests.sdk.python.outbox.conftest import Outbox, Recipient, RelayFactory
-from tests.sdk.python.outbox.test_commands import run
+from tests.sdk.python.outbox.command_line import run_outbox
+from tests.sdk.python.outbox.relaying import Outbox, Recipient, RelayFactory
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.waiting import wait_until
 
@@ -78,12 +78,12 @@ def run_leak_test(outbox: Outbox, account: Account, recipient: str, folder: Path
 
 
 def test_check_passes_new_tables_and_names_each_damage(outbox: Outbox) -> None:
-    result = run(outbox.url, "check")
+    result = run_outbox(outbox.url, "check")
     assert (result.exit_code, result.stdout.count("PASS")) == (0, 4), result.output
 
     for pattern, replacement, problem in DAMAGES + DIALECT_DAMAGES[outbox.engine.name]:
         recreate(outbox, pattern, replacement)
-        result = run(outbox.url, "check")
+        result = run_outbox(outbox.url, "check")
         assert (result.exit_code, problem in result.stdout) == (1, True), (pattern, result.output)
 
 
@@ -92,7 +92,7 @@ def test_init_and_relay_refuse_a_table_until_it_has_the_unique_key(
 ) -> None:
     recreate(outbox, r"UNIQUE \(idempotency_key", r"\g<0>, id")
 
-    assert run(outbox.url, "init").exit_code == 2
+    assert run_outbox(outbox.url, "init").exit_code == 2
     with pytest.raises(ConfigurationError, match="no UNIQUE key") as raised:
         make_relay(outbox).run(until_empty=True)
 
@@ -108,7 +108,7 @@ def test_init_upgrades_a_table_without_attempts(
     with pytest.raises(ConfigurationError, match="outbox init"):
         make_relay(outbox).run(until_empty=True)
 
-    assert "Added attempts and last_error" in run(outbox.url, "init").stdout
+    assert "Added attempts and last_error" in run_outbox(outbox.url, "init").stdout
 
     make_relay(outbox).run(until_empty=True)
     assert recipient.read_labels() == ["a"]
@@ -210,4 +210,4 @@ def test_leak_test_names_an_unknown_recipient(
     result = run_leak_test(sqlite_outbox, publisher, "nobody", tmp_path)
 
     assert (result.exit_code, "nobody" in result.stderr) == (3, True), result.output
-    assert "needs --to" in run(sqlite_outbox.url, "check", "--leak-test").stderr
+    assert "needs --to" in run_outbox(sqlite_outbox.url, "check", "--leak-test").stderr

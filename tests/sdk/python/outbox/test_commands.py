@@ -11,16 +11,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
-from restante_agent.cli.main import main
-from tests.sdk.python.outbox.conftest import Outbox, Recipient, RelayFactory, drain
+from tests.sdk.python.outbox.command_line import relay_until_empty, run_outbox
+from tests.sdk.python.outbox.relaying import Outbox, Recipient, RelayFactory, drain
 from tests.sdk.python.real_server import Account, SdkServer
 from tests.support.waiting import wait_until
-
-
-def run(url: str, *words: str) -> Result:
-    return CliRunner().invoke(main, ["outbox", *words], env={"RESTANTE_OUTBOX_DATABASE_URL": url})
 
 
 def run_without(module: str, *words: str) -> subprocess.CompletedProcess[str]:
@@ -31,25 +26,15 @@ def run_without(module: str, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
 
 
-def relay_until_empty(account: Account, url: str, folder: Path, *options: str) -> tuple[int, str]:
-    """Run a relay process, and return its exit code and log."""
-    words = ("outbox", "relay", "--until-empty", "--database-url", url, *options)
-    process = account.start(*words, state=folder, log=folder / "relay.log")
-    try:
-        return process.popen.wait(120), process.tail()
-    finally:
-        process.kill_group()
-
-
 def test_init_creates_the_tables_once(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/shop.db"
 
-    missing = run(url, "status")
+    missing = run_outbox(url, "status")
     assert (missing.exit_code, "outbox init" in missing.stderr) == (2, True)
-    assert "Created restante_outbox and restante_outbox_poison" in run(url, "init").stdout
-    assert "already exist" in run(url, "init").stdout
-    assert json.loads(run(url, "init", "--json").stdout) == {"created": []}
-    assert json.loads(run(url, "failed", "--json").stdout) == []
+    assert "Created restante_outbox and restante_outbox_poison" in run_outbox(url, "init").stdout
+    assert "already exist" in run_outbox(url, "init").stdout
+    assert json.loads(run_outbox(url, "init", "--json").stdout) == {"created": []}
+    assert json.loads(run_outbox(url, "failed", "--json").stdout) == []
 
 
 @pytest.mark.slow
@@ -78,9 +63,9 @@ def test_replay_corrects_the_recipient_and_keeps_the_payload(
     drain(make_relay(outbox))
     replay = (outbox.url, "replay", "--to", "packer")
 
-    assert run(*replay).exit_code == 2
-    assert run(*replay, "--key", "order", "--key", "broken").exit_code == 2
-    assert run(*replay, "--key", "order").stdout == "Rows queued again: 1.\n"
+    assert run_outbox(*replay).exit_code == 2
+    assert run_outbox(*replay, "--key", "order", "--key", "broken").exit_code == 2
+    assert run_outbox(*replay, "--key", "order").stdout == "Rows queued again: 1.\n"
     with outbox.engine.connect() as connection:
         stored = connection.exec_driver_sql("SELECT publication FROM restante_outbox").scalar_one()
     assert stored == order.replace("nobody", "packer")
@@ -91,29 +76,29 @@ def test_failed_and_replay(sqlite_outbox: Outbox, make_relay: RelayFactory) -> N
     sqlite_outbox.add(first="not json", second="[]")
     drain(make_relay(sqlite_outbox))
 
-    assert "must be a JSON object" in run(url, "failed").stdout
-    assert run(url, "replay", "--key", "typo").exit_code == 2
-    assert json.loads(run(url, "replay", "--key", "first", "--json").stdout) == {
+    assert "must be a JSON object" in run_outbox(url, "failed").stdout
+    assert run_outbox(url, "replay", "--key", "typo").exit_code == 2
+    assert json.loads(run_outbox(url, "replay", "--key", "first", "--json").stdout) == {
         "replayed": ["first"],
         "already_in_outbox": [],
     }
-    (row,) = json.loads(run(url, "failed", "--json").stdout)
+    (row,) = json.loads(run_outbox(url, "failed", "--json").stdout)
     assert (row["idempotency_key"], row["status"], row["replayed_at"]) == ("second", 400, None)
-    assert "first" in run(url, "failed", "--all").stdout
-    assert run(url, "replay").stdout == "Rows queued again: 1.\n"
+    assert "first" in run_outbox(url, "failed", "--all").stdout
+    assert run_outbox(url, "replay").stdout == "Rows queued again: 1.\n"
 
 
 def test_status_is_a_health_check(sqlite_outbox: Outbox) -> None:
     url = sqlite_outbox.url
-    assert run(url, "status", "--max-age", "0").exit_code == 0
+    assert run_outbox(url, "status", "--max-age", "0").exit_code == 0
     sqlite_outbox.add(a="{}")
     sqlite_outbox.execute("UPDATE restante_outbox SET created_at = '2001-01-01 00:00:00'")
 
-    result = run(url, "status", "--json", "--max-age", "60")
+    result = run_outbox(url, "status", "--json", "--max-age", "60")
 
     assert (result.exit_code, json.loads(result.stdout)["unsent"]) == (1, 1)
-    assert "\nrestante_outbox_unsent_rows 1\n" in run(url, "status", "--prometheus").stdout
-    assert run(url, "status", "--max-age", "nan").exit_code == 2
+    assert "\nrestante_outbox_unsent_rows 1\n" in run_outbox(url, "status", "--prometheus").stdout
+    assert run_outbox(url, "status", "--max-age", "nan").exit_code == 2
 
 
 def test_poison_row_fails_the_health_check_until_it_is_dismissed(
@@ -123,21 +108,21 @@ def test_poison_row_fails_the_health_check_until_it_is_dismissed(
     outbox.add(a="not json", b="[]")
     drain(make_relay(outbox))
 
-    assert run(url, "status").exit_code == 0
-    assert run(url, "dismiss").exit_code == 2
-    assert run(url, "dismiss", "--key", "b", "--key", "typo").exit_code == 2
-    assert run(url, "dismiss", "--key", "a").stdout == "Rows dismissed: 1.\n"
-    check = run(url, "status", "--json", "--max-age", "3600")
+    assert run_outbox(url, "status").exit_code == 0
+    assert run_outbox(url, "dismiss").exit_code == 2
+    assert run_outbox(url, "dismiss", "--key", "b", "--key", "typo").exit_code == 2
+    assert run_outbox(url, "dismiss", "--key", "a").stdout == "Rows dismissed: 1.\n"
+    check = run_outbox(url, "status", "--json", "--max-age", "3600")
     assert (check.exit_code, json.loads(check.stdout)["poison"]) == (1, 1)
     assert "outbox replay" in check.stderr
 
-    result = run(url, "dismiss", "--key", "a", "--key", "b", "--json")
+    result = run_outbox(url, "dismiss", "--key", "a", "--key", "b", "--json")
     assert json.loads(result.stdout) == {"dismissed": ["b"]}
-    assert run(url, "status", "--max-age", "3600").exit_code == 0
-    kept = json.loads(run(url, "failed", "--all", "--json").stdout)
+    assert run_outbox(url, "status", "--max-age", "3600").exit_code == 0
+    kept = json.loads(run_outbox(url, "failed", "--all", "--json").stdout)
     assert [row["idempotency_key"] for row in kept if row["dismissed_at"]] == ["a", "b"]
-    run(url, "replay")
-    run(url, "replay", "--key", "b")
+    run_outbox(url, "replay")
+    run_outbox(url, "replay", "--key", "b")
     assert outbox.list_unsent() == ["b"]
 
 
@@ -177,7 +162,7 @@ def test_timeout_ends_a_relay_that_cannot_publish(
 
 
 def test_timeout_needs_until_empty(sqlite_outbox: Outbox) -> None:
-    assert "needs --until-empty" in run(sqlite_outbox.url, "relay", "--timeout", "1").stderr
+    assert "needs --until-empty" in run_outbox(sqlite_outbox.url, "relay", "--timeout", "1").stderr
 
 
 @pytest.mark.slow

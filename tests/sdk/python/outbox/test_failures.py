@@ -14,14 +14,14 @@ from sqlalchemy import event, make_url
 from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import relay
 from restante_agent.outbox.database import Database
-from tests.sdk.python.outbox.conftest import (
+from tests.sdk.python.outbox.command_line import relay_until_empty, run_outbox
+from tests.sdk.python.outbox.relaying import (
     InterceptingTransport,
     Outbox,
     Recipient,
     RelayFactory,
     drain,
 )
-from tests.sdk.python.outbox.test_commands import relay_until_empty, run
 from tests.sdk.python.real_server import Account
 from tests.support.databases import postgres
 from tests.support.databases.postgres import PostgresServer
@@ -118,7 +118,7 @@ def test_row_that_postgresql_cannot_convert_is_poisoned(
 
     assert recipient.read_labels() == ["é"]
     assert outbox.list_failed() == {"text": 400, f"key\\x{byte}": 400, "error": 422}
-    assert run(outbox.url, "dismiss", "--key", f"key\\x{byte}").exit_code == 0
+    assert run_outbox(outbox.url, "dismiss", "--key", f"key\\x{byte}").exit_code == 0
 
 
 def test_row_that_the_driver_cannot_decode_is_poisoned(
@@ -156,7 +156,7 @@ def test_url_selects_the_schema(
     outbox = Outbox(postgres_server.create_database("schemas"), stack)
     outbox.add(a=recipient.message("a"))
     outbox.execute(f'ALTER SCHEMA public RENAME TO "{schema}"')
-    assert "?schema=" in run(outbox.url, "status").stderr
+    assert "?schema=" in run_outbox(outbox.url, "status").stderr
     outbox.url += f"?{query}"
     make_relay(outbox).run(until_empty=True)
     assert recipient.read_labels() == ["a"]
@@ -168,7 +168,7 @@ def test_sqlite_url_may_be_a_path(
     form: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert run(form.format("shop.db"), "status").exit_code == 0
+    assert run_outbox(form.format("shop.db"), "status").exit_code == 0
 
 
 def test_wrong_url_exits_with_2_and_the_remedy(outbox: Outbox, tmp_path: Path) -> None:
@@ -184,7 +184,7 @@ def test_wrong_url_exits_with_2_and_the_remedy(outbox: Outbox, tmp_path: Path) -
             (url.set(query={"sslmode": "typo"}), "mode"),
         ]
     for given, remedy in wrong:
-        result = run(given.render_as_string(hide_password=False), "status")
+        result = run_outbox(given.render_as_string(hide_password=False), "status")
         assert (result.exit_code, remedy in result.stderr) == (2, True), result.stderr
 
 

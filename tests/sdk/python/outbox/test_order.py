@@ -12,7 +12,7 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import enqueue, relay
 from restante_agent.outbox.database import DatabaseUnavailable
 from restante_agent.outbox.queues import Queues
-from tests.sdk.python.outbox.conftest import (
+from tests.sdk.python.outbox.relaying import (
     InterceptingTransport,
     Outbox,
     Recipient,

@@ -12,21 +12,18 @@ import pytest
 
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox import poison, queues, relay
-from tests.sdk.python.outbox.conftest import (
+from tests.sdk.python.outbox.relaying import (
     InterceptingTransport,
     Outbox,
     Recipient,
     RelayFactory,
+    build_problem,
     drain,
     is_publish,
 )
 from tests.sdk.python.real_server import SdkServer
 
 pytestmark = pytest.mark.all_databases
-
-
-def build_problem(status: int, slug: str, **fields: Any) -> httpx2.Response:
-    return httpx2.Response(status, json={"type": f"/problems/{slug}", "status": status, **fields})
 
 
 def test_publication_bytes_and_keys_reach_the_server_unchanged(

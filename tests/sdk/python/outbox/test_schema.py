@@ -12,19 +12,17 @@ from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox import enqueue
 from restante_agent.outbox.database import Database, DatabaseUnavailable
 from restante_agent.outbox.schema import build_ddl, get_dialect
-from tests.sdk.python.outbox.conftest import Outbox
+from tests.sdk.python.outbox.relaying import INSERT_ROW, Outbox
 from tests.support.ports import free_port
-
-INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES (:key, '{}')"
 
 
 def test_keys_are_unique_and_compared_exactly(outbox: Outbox) -> None:
     keys = ["a", "A", "a ", "á", "a\u0301", "ss", "ß", "😀", "😁", "😀" * 128]
     for key in keys:
-        outbox.execute(INSERT, key=key)
+        outbox.execute(INSERT_ROW, key=key)
 
     with pytest.raises(IntegrityError):
-        outbox.execute(INSERT, key="a ")
+        outbox.execute(INSERT_ROW, key="a ")
     assert outbox.list_keys() == keys
 
 
@@ -34,7 +32,7 @@ def test_key_of_invalid_length_is_rejected_and_not_truncated(outbox: Outbox) -> 
             if outbox.engine.name == "mysql":
                 connection.execute(text("SET SESSION sql_mode = ''"))
             with pytest.raises(DBAPIError, match="restante_outbox_key_length"):
-                connection.execute(text(INSERT), {"key": key})
+                connection.execute(text(INSERT_ROW), {"key": key})
 
     assert outbox.list_keys() == []
 
@@ -117,8 +115,8 @@ def test_missing_sqlite_file_is_reported_and_not_created(tmp_path: Path) -> None
 def test_failed_transaction_changes_nothing(outbox: Outbox) -> None:
     def insert_twice() -> None:
         with outbox.database.transaction() as connection:
-            connection.execute(text(INSERT), [{"key": "a"}])
-            connection.execute(text(INSERT), [{"key": "a"}])
+            connection.execute(text(INSERT_ROW), [{"key": "a"}])
+            connection.execute(text(INSERT_ROW), [{"key": "a"}])
 
     with pytest.raises(DatabaseUnavailable):
         insert_twice()

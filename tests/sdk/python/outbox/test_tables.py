@@ -16,8 +16,7 @@ from restante_agent.outbox import add_tables, enqueue
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.queues import Queues
 from restante_agent.outbox.schema_check import check_schema, require_passed
-from tests.sdk.python.outbox.conftest import Outbox
-from tests.sdk.python.outbox.test_schema import INSERT
+from tests.sdk.python.outbox.relaying import INSERT_ROW, Outbox
 
 # The env.py that Flask-Migrate generates calls this method.
 pytestmark = pytest.mark.filterwarnings("ignore:.get_engine. is deprecated")
@@ -68,7 +67,7 @@ class Shop:
                 enqueue(session, "{}", key)
             session.commit()
             with pytest.raises(DBAPIError, match="restante_outbox_key_length"):
-                session.execute(text(INSERT), {"key": "k" * 129})
+                session.execute(text(INSERT_ROW), {"key": "k" * 129})
         with Database(self.url) as database:
             require_passed(check_schema(database))
             status = Queues(database).fetch_status()

@@ -24,7 +24,7 @@ from sqlalchemy.orm import Session, mapped_column, registry, scoped_session, ses
 from restante_agent import Publication, caused_by
 from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue, enqueue_async
-from tests.sdk.python.outbox.conftest import Outbox
+from tests.sdk.python.outbox.relaying import Outbox
 from tests.support.databases.postgres import PostgresServer
 
 pytestmark = pytest.mark.quick

@@ -9,14 +9,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from click.testing import CliRunner, Result
 
 from restante_agent.cli import service as commands
-from restante_agent.cli.main import main
-from restante_agent.service.plan import Listener
 from restante_agent.service.systemd import SystemdService
-
-AWKWARD = 'a %h $X ${X} "q" \' \\n \n\t; <&> 日本\\'
 
 
 @pytest.fixture(autouse=True)
@@ -26,15 +21,3 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setitem(commands.MANAGERS, sys.platform, SystemdService)
     with patch.dict(os.environ, kept, HOME=str(tmp_path), clear=True):
         yield tmp_path
-
-
-def run_service(*arguments: str, **variables: str) -> Result:
-    with patch.dict(os.environ, variables):
-        return CliRunner().invoke(main, ["service", *arguments], catch_exceptions=False)
-
-
-def print_listener(*arguments: str, **variables: str) -> Listener:
-    """Return the listener in the file that `service install --print` shows."""
-    result = run_service("install", "--print", *arguments, **variables)
-    assert result.exit_code == 0, result.stderr
-    return commands.MANAGERS[sys.platform]("default").decode(result.stdout_bytes)

@@ -18,7 +18,7 @@ from restante_agent.cli import service as commands
 from restante_agent.service.launchd import LaunchdService
 from restante_agent.service.plan import CheckFailure, Listener
 from restante_agent.service.systemd import SystemdService
-from tests.sdk.python.service.conftest import AWKWARD, print_listener, run_service
+from tests.sdk.python.service.command_line import AWKWARD, print_listener, run_service
 
 pytestmark = pytest.mark.quick
 

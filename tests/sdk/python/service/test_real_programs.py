@@ -16,10 +16,10 @@ from click.testing import CliRunner
 from restante_agent import Publication
 from restante_agent.cli.main import main
 from restante_agent.service.plan import Listener
-from tests.sdk.python.harness.test_own_tools import LOCAL
+from tests.sdk.python.harness.settings import LOCAL_TRACKER
 from tests.sdk.python.logins import log_in_home
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
-from tests.sdk.python.service.conftest import AWKWARD, print_listener, run_service
+from tests.sdk.python.service.command_line import AWKWARD, print_listener, run_service
 from tests.support.processes import Process
 from tests.support.programs import debian
 from tests.support.programs.mcp_clients import launch
@@ -163,7 +163,7 @@ def test_harness_reaches_the_shells_provider(
     (home / "codex").mkdir()
     (home / "work").mkdir()
     (home / "work/AGENTS.md").write_text("OWN-RULES")
-    (home / "mcp.json").write_text(json.dumps({"mcpServers": {"local": LOCAL}}))
+    (home / "mcp.json").write_text(json.dumps({"mcpServers": {"local": LOCAL_TRACKER}}))
     with serve_model(Model()) as model:
         config = launch.CODEX_CONFIG + 'model_providers.scripted.env_key = "GATEWAY"'
         (home / "codex/config.toml").write_text(config.format(url=model.url))

@@ -23,9 +23,10 @@ from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, Reconn
 from restante_agent.worker.journal import Position
 from restante_agent.worker.loop import PROJECT_RETRY_SECONDS
 from tests.sdk.python.agents import ManualFetcher, claim_requests
-from tests.sdk.python.conftest import AccessDenial, make_client, pass_through
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
+from tests.sdk.python.fake_server import make_client
+from tests.sdk.python.faults import AccessDenial, pass_through
 from tests.support.clock import FakeClock
 
 

@@ -14,9 +14,9 @@ import pytest
 
 from restante_agent import AsyncAgent, AsyncClient, Delivery
 from tests.sdk.python.agents import is_streaming, make_agent, noop_handler, running
-from tests.sdk.python.conftest import AccessDenial, pass_through
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.python.fake_server import FakeServer
+from tests.sdk.python.faults import AccessDenial, pass_through
 from tests.support.waiting import wait_until
 
 

@@ -10,10 +10,11 @@ import pytest
 
 import restante_agent as sdk
 from restante_agent.resources import leases
+from tests.sdk.python.agents import FetcherFactory
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import problem
+from tests.sdk.python.faults import unreachable
 from tests.sdk.python.real_server import PROJECT, SdkServer
-from tests.sdk.python.worker.test_give_up import FetcherFactory, unreachable
 
 TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
 MESSAGES = ("short", "🎈" * 20_000, "\x01\0\ud800" * 20_000, "line\n" * 20_000)

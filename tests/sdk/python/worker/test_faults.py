@@ -15,10 +15,9 @@ from hypothesis import strategies as st
 from restante_agent import Agent, Client, Delivery, Publication
 from restante_agent.types import RetryPolicy
 from tests.end_to_end.acceptance.seeds import new_seed
-from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
-from tests.sdk.python.fake_server import ConnectionBroken, served
+from tests.sdk.python.fake_server import ConnectionBroken, make_client, served
 from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.slow

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import anyio
 import pytest
@@ -23,21 +21,16 @@ from restante_agent import (
 )
 from restante_agent.cli.main import main
 from restante_agent.errors import ServerError
-from tests.sdk.python.agents import ManualFetcher
+from tests.sdk.python.agents import FetcherFactory, ManualFetcher
 from tests.sdk.python.fake_inbox import FakeInbox
-from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
+from tests.sdk.python.fake_responses import AGENT, SECRET, problem
+from tests.sdk.python.faults import unreachable
 from tests.support.ports import free_port
-
-FetcherFactory = Callable[..., ManualFetcher]
 
 
 def unused_url() -> str:
     """Return a URL at which nothing listens."""
     return f"http://127.0.0.1:{free_port()}"
-
-
-def unreachable(_method: str, _path: str, _body: Any) -> Reply | None:
-    raise Unreachable("no answer")
 
 
 def seconds_until_raised(run: ManualFetcher, error: type[Exception]) -> float:

@@ -26,12 +26,12 @@ from restante_agent.worker import journal
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
-from tests.sdk.js.node_tests import run_program, with_package
+from tests.sdk.js.node_tests import run_node
 from tests.sdk.python.callbacks.requests import Post, deliver, post_to_asgi, post_to_flask
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
+from tests.sdk.python.outcomes import INVALID, TOO_LARGE, publish_to_self, read_outcome
+from tests.sdk.python.real_server import COMMAND, SdkServer
 from tests.support.waiting import wait_until
 
-INVALID, TOO_LARGE = "result_invalid", "result_too_large"
 OVER_PAYLOAD_LIMIT, OVER_BODY_LIMIT = 270_000, 20_000_000
 EXACT = ["12345678e5", "1.10", "12345678901234567.89", "-0", '{"a": 1.0E2,\n "a": "\\u00e9"}']
 NOT_STORABLE_AS_JSON = [
@@ -55,34 +55,6 @@ class State:
 
 def nested(levels: int) -> Any:
     return json.loads("[" * levels + "]" * levels)
-
-
-def publish(client: sdk.Client, count: int = 1, **payload: Any) -> list[str]:
-    publications = [
-        sdk.Publication(
-            recipients=[client.agent_id], project=PROJECT, payload={"type": "t", "n": n, **payload}
-        )
-        for n in range(count)
-    ]
-    return [event.event_id for event in client.publish_many(publications).events]
-
-
-def outcome(client: sdk.Client, event_id: str) -> Any:
-    """Return the stored result, or the code at the start of the reason for the rejection."""
-    receipt = client.receipts.get(event_id)
-    if receipt.status == "completed":
-        return receipt.result
-    assert (receipt.status, receipt.attempts) == ("quarantined", 1)
-    assert receipt.last_error is not None
-    assert "this endpoint" not in receipt.last_error["message"], "it names the result's own limit"
-    return receipt.last_error["message"].partition(":")[0]
-
-
-def run_node(account: Account, folder: Path, program: str) -> Any:
-    imports = 'import { Ack, Agent, Client, Release, Turn } from "restante-agent";\n'
-    done = run_program(with_package(folder), imports + program, account.environment(folder))
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout or "null")
 
 
 @pytest.mark.parametrize("mode", ["blocking", "async"])
@@ -123,13 +95,13 @@ def test_python_results_are_stored_or_rejected(
 
     account = real_server.agent()
     with account.client() as client:
-        ids = publish(client, len(cases))
+        ids = publish_to_self(client, len(cases))
         agent = sdk.Agent(client, handle, state_dir=tmp_path)
         if mode == "async":
             anyio.run(run_async)
         else:
             agent.run(until_empty=True)
-        stored = [json.dumps(outcome(client, event_id)) for event_id in ids]
+        stored = [json.dumps(read_outcome(client, event_id)) for event_id in ids]
     assert stored == [json.dumps(expected) for _, expected in cases]
     finished = Journal(agent.state_dir / "record.sqlite3")
     rejected = [ids[n] for n, (_, expected) in enumerate(cases) if expected == TOO_LARGE]
@@ -157,7 +129,7 @@ def test_javascript_results_are_stored_or_rejected(real_server: SdkServer, tmp_p
     ]
     account = real_server.agent()
     with account.client() as client:
-        ids = publish(client, len(cases))
+        ids = publish_to_self(client, len(cases))
         rejected = [ids[n] for n, (_, expected) in enumerate(cases) if expected == TOO_LARGE]
         program = f"""
             const cycle = []; cycle.push(cycle, cycle);
@@ -168,7 +140,7 @@ def test_javascript_results_are_stored_or_rejected(real_server: SdkServer, tmp_p
             console.log(JSON.stringify(await Promise.all({rejected}.map((id) => state.find(id)))));
         """
         assert not any(run_node(account, tmp_path, program)), "a redrive runs the handler"
-        stored = [json.dumps(outcome(client, event_id)) for event_id in ids]
+        stored = [json.dumps(read_outcome(client, event_id)) for event_id in ids]
     assert stored == [json.dumps(expected) for _, expected in cases]
 
 
@@ -176,14 +148,14 @@ def test_oversized_result_from_before_a_crash_rejects_the_event(
     real_server: SdkServer, tmp_path: Path
 ) -> None:
     with real_server.agent().client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         client.claim(consumer="crashed")
         handler = Mock()
         agent = sdk.Agent(client, handler, state_dir=tmp_path, consumer="crashed")
         finished = Journal(agent.state_dir / "record.sqlite3")
         finished.add(event_id, "x" * OVER_PAYLOAD_LIMIT)
         agent.run(until_empty=True)
-        assert (outcome(client, event_id), finished.find(event_id)) == (TOO_LARGE, None)
+        assert (read_outcome(client, event_id), finished.find(event_id)) == (TOO_LARGE, None)
         handler.assert_not_called()
         finished.close()
 
@@ -194,7 +166,7 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
 ) -> None:
     account = real_server.agent()
     with account.client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         client.claim(consumer="crashed")
         program = f"""
             const client = new Client();
@@ -202,7 +174,7 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
             await new Agent(client, () => "again", {{consumer: "crashed"}}).run({{untilEmpty: true}});
         """
         run_node(account, tmp_path, program)
-        assert outcome(client, event_id) == TOO_LARGE
+        assert read_outcome(client, event_id) == TOO_LARGE
 
 
 @pytest.mark.slow
@@ -222,20 +194,22 @@ def test_exec_output_is_stored_or_rejected(real_server: SdkServer, tmp_path: Pat
     ]
     account = real_server.agent()
     with account.client() as client:
-        ids = publish(client, len(cases))
+        ids = publish_to_self(client, len(cases))
         for event_id, (output, _) in zip(ids, cases, strict=True):
             (tmp_path / event_id).write_bytes(output)
         command = f"cat {shlex.quote(str(tmp_path))}/$RESTANTE_EVENT_ID"
         done = account.run("listen", "--until-empty", "--exec", command, state=tmp_path)
         assert done.returncode == 0, done.stderr
-        assert [outcome(client, event_id) for event_id in ids] == [result for _, result in cases]
+        assert [read_outcome(client, event_id) for event_id in ids] == [
+            result for _, result in cases
+        ]
 
 
 @pytest.mark.slow
 def test_commands_send_json_results_byte_for_byte(real_server: SdkServer, tmp_path: Path) -> None:
     account = real_server.agent()
     with account.client() as client:
-        ids = publish(client, len(EXACT) + 1)
+        ids = publish_to_self(client, len(EXACT) + 1)
         by_hand = client.claim(limit=1).events[0].event_id
         account.run("ack", by_hand, "--generation", "1", "--result", "1.10", state=tmp_path)
         for event_id, text in zip(ids[1:], EXACT, strict=True):
@@ -258,7 +232,7 @@ def test_exec_command_reports_progress(real_server: SdkServer, tmp_path: Path) -
         """ --lease 60 --progress '{"step": 2}' >&2; exit 75"""
     )
     with account.client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         words = ("listen", "--until-empty", "--pass-credentials", "--exec", command)
         account.run(*words, state=tmp_path)
         assert client.receipts.get(event_id).progress == {"step": 2}
@@ -280,11 +254,14 @@ def test_ack_command_stores_or_rejects(
 ) -> None:
     account = real_server.agent()
     with account.client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         generation = str(client.claim().events[0].claim_generation)
         words = ("ack", event_id, "--generation", generation, "--result", "-")
         done = account.run(*words, state=tmp_path, stdin=json.dumps("x" * size))
-        assert (done.returncode, outcome(client, event_id)) == (code, TOO_LARGE if code else "")
+        assert (done.returncode, read_outcome(client, event_id)) == (
+            code,
+            TOO_LARGE if code else "",
+        )
 
 
 @pytest.mark.parametrize("post", [post_to_flask, post_to_asgi])
@@ -302,7 +279,7 @@ def test_receiver_sends_a_turn_through_the_client(
 ) -> None:
     account = real_server.agent("read", "claim", "publish", "memory")
     with account.client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         settler = account.async_client() if is_async else client
         response = deliver(lambda _: turn, post, client.claim().events[0].raw, client=settler)
         receipt = client.receipts.get(event_id)
@@ -315,7 +292,7 @@ def test_receiver_tells_wrong_credentials_from_an_ended_lease(
 ) -> None:
     with real_server.agent().client() as client, real_server.agent().client() as other:
         action = sdk.Ask(other.agent_id, {}) if asks else sdk.Turn()
-        publish(client)
+        publish_to_self(client)
         (event,) = client.claim().events
         refused = deliver(lambda _: action, event=event.raw, client=other)
         assert refused.json()["error"]["code"] == "credentials_required"
@@ -335,7 +312,7 @@ def test_javascript_names_what_is_wrong_with_a_result(
     }
     account = real_server.agent()
     with account.client() as client:
-        ids = publish(client, len(cases))
+        ids = publish_to_self(client, len(cases))
         program = f"""
             const handle = ({{event}}) => [{", ".join(cases)}][event.payload.n];
             await new Agent(new Client(), handle).run({{untilEmpty: true}});
@@ -370,9 +347,9 @@ def test_progress_reaches_the_receipt_and_the_next_attempt(
         return sdk.Release(delay_seconds=0)
 
     with real_server.agent().client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         sdk.Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
-        assert outcome(client, event_id) == [{"step": 3}, {"step": 3}]
+        assert read_outcome(client, event_id) == [{"step": 3}, {"step": 3}]
 
 
 def test_javascript_progress_reaches_the_next_attempt(
@@ -390,9 +367,9 @@ def test_javascript_progress_reaches_the_next_attempt(
     """
     account = real_server.agent()
     with account.client() as client:
-        (event_id,) = publish(client)
+        (event_id,) = publish_to_self(client)
         run_node(account, tmp_path, program)
-        assert outcome(client, event_id) == {"step": 3}
+        assert read_outcome(client, event_id) == {"step": 3}
 
 
 def test_claims_follows_all_pages(real_server: SdkServer, tmp_path: Path) -> None:
@@ -400,7 +377,7 @@ def test_claims_follows_all_pages(real_server: SdkServer, tmp_path: Path) -> Non
     with account.client() as client:
         ids = []
         for _ in range(2):  # Together more than the 4 MiB of one page.
-            ids += publish(client, 10, filler="x" * 250_000)
+            ids += publish_to_self(client, 10, filler="x" * 250_000)
             client.claim(limit=10, lease_seconds=600, consumer="c")
         assert sorted(
             event.event_id for event in client.leases.list(consumer="c").events

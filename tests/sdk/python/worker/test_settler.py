@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -15,6 +14,7 @@ from restante_agent.client import run_blocking
 from restante_agent.worker.journal import Position
 from restante_agent.worker.settlement_queue import MAX_BATCH_BYTES
 from tests.sdk.python.agents import (
+    FetcherFactory,
     ManualFetcher,
     claim_requests,
     make_agent,
@@ -27,7 +27,6 @@ from tests.sdk.python.fake_server import ConnectionBroken, FakeServer
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("handlers_count_as_fast")
-FetcherFactory = Callable[..., ManualFetcher]
 
 
 def finish_events(run: ManualFetcher, inbox: FakeInbox, *actions: Any) -> list[str]:
