@@ -26,7 +26,7 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import SECRET, sign
-from tests.support.serving import LiveServer
+from tests.support.serving import LiveServer, Serve
 from tests.support.waiting import wait_until
 from tests.support.world import Caller, World
 
@@ -182,7 +182,7 @@ class Strangers:
 
 
 @pytest.fixture
-def strangers(world: World, serve: Callable[..., LiveServer]) -> Iterator[Strangers]:
+def strangers(world: World, serve: Serve) -> Iterator[Strangers]:
     """Start a server that accepts 1,001 connections."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4_096), hard))

@@ -88,9 +88,11 @@ def prose(page: Path) -> str:
 
 
 def find_blocks(heading: str, language: str, *, page: str = "deploy") -> list[str]:
-    """Return the page's blocks of a language under a heading."""
-    return [
+    """Return a how-to guide's blocks of a language under a heading. There must be one."""
+    found = [
         block.text
         for block in blocks(ROOT / "docs/how-to" / f"{page}.md")
         if (block.heading, block.language) == (heading, language)
     ]
+    assert found, (page, heading)
+    return found

@@ -52,18 +52,20 @@ def scratch() -> Path:
     return folder
 
 
+def inherit_environment() -> dict[str, str]:
+    """Return this process's environment without its Restante settings."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("RESTANTE_")}
+
+
 def environment(database_url: str, settings: Mapping[str, str]) -> dict[str, str]:
     """Return this process's environment with only the given Restante settings."""
-    inherited = {
-        name: value for name, value in os.environ.items() if not name.startswith("RESTANTE_")
-    }
     fixed = {
         "RESTANTE_DATABASE_URL": database_url,
         "RESTANTE_INSTANCE": str(scratch() / "instance"),
         "RESTANTE_SECRET_KEY": SECRET_KEY,
         "XDG_RUNTIME_DIR": str(scratch()),
     }
-    return {**inherited, **fixed, **settings}
+    return {**inherit_environment(), **fixed, **settings}
 
 
 def copy_sqlite_template(database_url: str) -> None:

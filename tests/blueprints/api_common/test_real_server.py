@@ -8,7 +8,6 @@ import os
 import signal
 import socket
 from base64 import b64encode
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.support.databases.per_worker import create_empty
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer, RestanteCommand, Serve
 from tests.support.waiting import wait_until
 from tests.support.workers import find_client_ports
 
@@ -60,9 +59,7 @@ class Client:
 
 
 @pytest.fixture
-def served(
-    serve: Callable[..., LiveServer], worker_folder: Path, worker_name: str
-) -> tuple[LiveServer, Client]:
+def served(serve: Serve, worker_folder: Path, worker_name: str) -> tuple[LiveServer, Client]:
     url = create_empty("sqlite", f"http_{worker_name}", worker_folder)
     command = RestanteCommand(url)
     command.upgrade()

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.support.deployment import Deployment
-from tests.support.serving import LiveServer
+from tests.support.serving import Serve
 from tests.support.signing_caller import add_signing_key
 from tests.support.waiting import wait_until
 from tests.support.world import Caller
@@ -20,7 +19,7 @@ COPIES = 12
 
 
 @pytest.fixture
-def caller(serve: Callable[..., LiveServer], migrated_database_url: str, backend: str) -> Caller:
+def caller(serve: Serve, migrated_database_url: str, backend: str) -> Caller:
     served = serve(migrated_database_url, workers=1 if backend == "sqlite" else 2)
     return Deployment(served, require_signatures=True).agent
 

@@ -6,20 +6,19 @@ import contextlib
 import http.client
 import re
 import socket
-from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
 
 import pytest
 
 from tests.support.databases.per_worker import create_empty
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer, RestanteCommand, Serve
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def served(serve: Callable[..., LiveServer], worker_folder: Path, worker_name: str) -> LiveServer:
+def served(serve: Serve, worker_folder: Path, worker_name: str) -> LiveServer:
     url = create_empty("sqlite", f"console_{worker_name}", worker_folder)
     command = RestanteCommand(url)
     command.upgrade()

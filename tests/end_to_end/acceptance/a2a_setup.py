@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.sdk.python.command_line import client_variables
 from tests.support.deployment import Deployment
 from tests.support.processes import Process
 from tests.support.programs.a2a_clients.clients import Json, OfficialClient
@@ -34,12 +35,8 @@ def serve_a2a(folder: Path) -> Iterator[Deployment]:
 
 def start_agent(deployment: Deployment, folder: Path, *, lease_seconds: int) -> Process:
     """Start the agent's process, with its state and log in `folder`."""
-    variables = {
-        "RESTANTE_URL": deployment.served.url,
-        "RESTANTE_CLIENT_ID": deployment.agent.id,
-        "RESTANTE_CLIENT_SECRET": deployment.agent.secret,
-        "RESTANTE_STATE_DIR": str(folder / "state"),
-    }
+    agent = deployment.agent
+    variables = client_variables(deployment.served.url, agent.id, agent.secret, folder / "state")
     command = [sys.executable, "-u", str(HERE / "agent.py"), str(lease_seconds)]
     return Process(command, log=folder / "agent.log", env=variables)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable
 from pathlib import Path
 from threading import Event, Thread
 
@@ -14,13 +13,13 @@ from werkzeug.serving import make_server
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
 from tests.blueprints.support.callbacks import SECRET
-from tests.support.serving import LiveServer, copy_sqlite_template
+from tests.support.serving import Serve, copy_sqlite_template
 from tests.support.waiting import wait_until
 from tests.support.world import Caller
 
 
 def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
-    serve: Callable[..., LiveServer], tmp_path: Path
+    serve: Serve, tmp_path: Path
 ) -> None:
     attempts: list[int] = []
     may_finish = Event()

@@ -19,7 +19,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.support.ports import free_port
 from tests.support.processes import Process
-from tests.support.serving import RESTANTE, LiveServer, RestanteCommand, environment
+from tests.support.serving import RESTANTE, RestanteCommand, Serve, environment
 from tests.support.waiting import wait_until
 
 INVITE = (
@@ -127,7 +127,7 @@ def test_agent_update_changes_only_the_given_settings(sqlite_command: RestanteCo
 
 
 def test_commands_print_the_url_of_the_local_server(
-    sqlite_command: RestanteCommand, tmp_path: Path, serve: Callable[..., LiveServer]
+    sqlite_command: RestanteCommand, tmp_path: Path, serve: Serve
 ) -> None:
     sqlite_command.upgrade()
     sqlite_command.create_tenant("acme")
@@ -186,7 +186,7 @@ def test_serve_rejects_invalid_setup_before_listening(
 def test_commands_work_beside_a_running_serve(
     command: RestanteCommand,
     migrated_database_url: str,
-    serve: Callable[..., LiveServer],
+    serve: Serve,
     tmp_path: Path,
 ) -> None:
     command.upgrade()
@@ -213,9 +213,7 @@ def test_commands_work_beside_a_running_serve(
 
 
 @pytest.mark.timeout(300)
-def test_restored_backup_is_not_served_until_db_restored_runs(
-    tmp_path: Path, serve: Callable[..., LiveServer]
-) -> None:
+def test_restored_backup_is_not_served_until_db_restored_runs(tmp_path: Path, serve: Serve) -> None:
     """Use SQLite, where a backup is a file. Restore detection is the same on all databases."""
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}

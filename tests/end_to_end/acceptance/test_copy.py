@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.support.deployment import Deployment
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import RestanteCommand, Serve
 
 pytestmark = pytest.mark.version_matrix(
     reason="copies an installation between each pair of databases"
@@ -26,7 +25,7 @@ pytestmark = pytest.mark.version_matrix(
 @pytest.mark.timeout(300)
 @pytest.mark.all_databases
 def test_cursors_and_leases_survive_copy(
-    empty_database_url: str, serve: Callable[..., LiveServer], tmp_path: Path
+    empty_database_url: str, serve: Serve, tmp_path: Path
 ) -> None:
     old_url = f"sqlite:///{tmp_path / 'mail.db'}"
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -25,7 +24,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.cli import main
 from tests.support.jobs import make_job
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import RestanteCommand, Serve
 
 pytestmark = pytest.mark.long_simulation(
     reason="builds and breaks an installation for each finding"
@@ -82,7 +81,7 @@ def test_healthy_installation_passes_and_keeps_no_rows(
 
 @pytest.mark.all_databases
 def test_concurrent_doctors_beside_a_server_leave_no_rows_or_metrics(
-    migrated_database_url: str, serve: Callable[..., LiveServer], installation: Database
+    migrated_database_url: str, serve: Serve, installation: Database
 ) -> None:
     served = serve(migrated_database_url, workers=1)
     runs = [("doctor",), ("doctor", "--url", served.url)] * 2
@@ -90,8 +89,7 @@ def test_concurrent_doctors_beside_a_server_leave_no_rows_or_metrics(
     with ThreadPoolExecutor(len(runs)) as pool:
         reports = list(pool.map(lambda words: served.command.json(*words), runs))
     assert [report["self_test"] for report in reports] == ["passed"] * len(runs)
-    with urllib.request.urlopen(f"{served.url}/metrics") as response:
-        metrics = response.read().decode()
+    metrics = served.client.get("/metrics").text
     assert '/ack",status="200"} 2.0' in metrics
     assert 'claims_total{kind="first"} 0.0' in metrics
     assert "delivery_latency_ms_count 0.0" in metrics
@@ -173,7 +171,7 @@ def test_wrong_secret_key_fails(command: RestanteCommand) -> None:
 
 
 def test_server_on_another_database_fails_at_the_token(
-    command: RestanteCommand, serve: Callable[..., LiveServer], tmp_path: Path
+    command: RestanteCommand, serve: Serve, tmp_path: Path
 ) -> None:
     other = f"sqlite:///{tmp_path}/other.db"
     RestanteCommand(other).upgrade()

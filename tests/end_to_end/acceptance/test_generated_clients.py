@@ -7,8 +7,6 @@ import os
 import re
 import shutil
 import subprocess
-import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,7 +14,7 @@ import pytest
 from tests.support.programs import npm
 from tests.support.programs.generated_clients import install
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer
+from tests.support.serving import LiveServer, Serve
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the API's flow for each client generator"),
@@ -25,12 +23,11 @@ pytestmark = [
 
 
 @pytest.fixture
-def server(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
+def server(serve: Serve, tmp_path: Path) -> LiveServer:
     """A demo server. Its OpenAPI document is saved as `openapi.json` in `tmp_path`."""
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     served = serve(f"sqlite:///{tmp_path / 'demo.db'}", settings=settings, demo=True)
-    with urllib.request.urlopen(f"{served.url}/api/v1/openapi.json", timeout=60) as response:
-        (tmp_path / "openapi.json").write_bytes(response.read())
+    (tmp_path / "openapi.json").write_bytes(served.client.get("/api/v1/openapi.json").data)
     return served
 
 

@@ -10,10 +10,9 @@ import os
 import re
 import shlex
 import signal
-import socket
 import subprocess
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -27,12 +26,13 @@ from restante.models.auth import ServerKey
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
+from tests.support.ports import is_listening
 from tests.support.processes import die_with_parent
 from tests.support.programs import mcp_remote
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Script, scripted_model
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer, RestanteCommand, Serve
 from tests.support.waiting import wait_until
 from tests.support.world import World, open_world, verbs
 
@@ -53,7 +53,7 @@ def program(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture
-def served(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
+def served(serve: Serve, tmp_path: Path) -> LiveServer:
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     RestanteCommand(url).upgrade()
     return serve(url)
@@ -105,11 +105,6 @@ def wait_for_login_url(log: Path) -> str:
     )[0]
 
 
-def is_listening(url: str) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", urlsplit(url).port)) == 0
-
-
 @pytest.fixture
 def node_modules() -> Path:
     return skip_if_unavailable(mcp_remote.install_mcp_remote)
@@ -133,7 +128,9 @@ def test_clients_register_themselves_and_call_a_tool(
                 os.write(keyboard, f"{callback}\n".encode())
             else:  # mcp-remote prints the URL before it listens for the callback.
                 wait_until(
-                    partial(is_listening, callback), "the callback's port", timeout_seconds=60
+                    partial(is_listening, urlsplit(callback).port),
+                    "the callback's port",
+                    timeout_seconds=60,
                 )
                 urllib.request.urlopen(callback, timeout=60).close()
         assert "reviewer" in log.read_text()

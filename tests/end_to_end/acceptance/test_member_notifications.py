@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
@@ -16,7 +16,7 @@ from restante.storage.engine import make_engine
 from tests.restante.member_notifications.team import Team
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.programs.ntfy import run_ntfy
-from tests.support.serving import SECRET_KEY, LiveServer, scratch
+from tests.support.serving import SECRET_KEY, Serve, scratch
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="plays 50 questions on two servers")
@@ -38,7 +38,7 @@ def skip_to_next_check(team: Team) -> None:
 
 @pytest.mark.servers_only
 def test_fifty_questions_cause_one_message_with_two_servers(
-    database: TestDatabase, serve: Callable[..., LiveServer], tmp_path: Path
+    database: TestDatabase, serve: Serve, tmp_path: Path
 ) -> None:
     team = Team(database)
     team.questions.set_limits(name="approvals-é")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -19,7 +18,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.sdk.python.logins import InvitedMember
 from tests.support.deployment import Deployment
-from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand
+from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand, Serve
 from tests.support.signer import Signer
 from tests.support.signing_caller import SigningCaller, add_signing_key
 
@@ -91,9 +90,7 @@ class SignedTenant(Deployment):
 
 
 @pytest.fixture
-def signed_tenant(
-    serve: Callable[..., LiveServer], migrated_database_url: str, backend: str
-) -> SignedTenant:
+def signed_tenant(serve: Serve, migrated_database_url: str, backend: str) -> SignedTenant:
     served = serve(migrated_database_url, workers=1 if backend == "sqlite" else 2)
     return SignedTenant(served)
 

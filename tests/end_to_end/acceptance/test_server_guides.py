@@ -15,26 +15,14 @@ import pymysql
 import pytest
 from sqlalchemy.engine import make_url
 
-from tests.docs.pages import blocks
+from tests.docs.pages import find_blocks
 from tests.support.databases.session import known_url
-from tests.support.paths import ROOT
 from tests.support.serving import RestanteCommand, environment
 
 pytestmark = pytest.mark.long_simulation(reason="plays the guides for setup, backup and restore")
 
 PASSWORD = "the-users-own"
 DOCUMENTED_URL = "mysql://restante:…@127.0.0.1/restante"
-
-
-def find_blocks(page: str, heading: str, language: str = "sh") -> list[str]:
-    """The page's blocks under a heading."""
-    found = [
-        block.text
-        for block in blocks(ROOT / "docs" / f"{page}.md")
-        if (block.heading, block.language) == (heading, language)
-    ]
-    assert found, (page, heading)
-    return found
 
 
 def run_shell(text: str, folder: Path, env: Mapping[str, str]) -> str:
@@ -77,11 +65,13 @@ def test_documented_commands_back_up_and_restore_sqlite(tmp_path: Path) -> None:
     run_shell(
         "restante db upgrade; restante tenant create acme; restante keys rotate", tmp_path, env
     )
-    run_shell("\n".join(find_blocks("how-to/upgrade-and-back-up", "Back up SQLite")), tmp_path, env)
+    run_shell(
+        "\n".join(find_blocks("Back up SQLite", "sh", page="upgrade-and-back-up")), tmp_path, env
+    )
     (backup,) = (tmp_path / "restante-backups").iterdir()
     assert [path.stat().st_mode & 0o077 for path in (backup.parent, backup)] == [0, 0]
     shutil.rmtree(instance)
-    restore = find_blocks("how-to/upgrade-and-back-up", "Restore SQLite")
+    restore = find_blocks("Restore SQLite", "sh", page="upgrade-and-back-up")
     run_shell("\n".join(restore), tmp_path, env | {"BACKUP": str(backup)})
     assert tenants(instance / "restante.db") == ["acme"]
 
@@ -108,7 +98,7 @@ def remove(cursor: Any, name: str) -> None:
 def new_database_url(backend: str, root: tuple[Any, str]) -> str:
     """Create a database and its user with the documented SQL, and return the URL."""
     cursor, name = root
-    (sql,) = find_blocks("how-to/set-up-a-database", "Use MySQL or MariaDB", "sql")
+    (sql,) = find_blocks("Use MySQL or MariaDB", "sql", page="set-up-a-database")
     for statement in sql.replace("restante", name).replace("…", PASSWORD).split(";"):
         if statement.strip():
             cursor.execute(statement)
@@ -119,7 +109,7 @@ def new_database_url(backend: str, root: tuple[Any, str]) -> str:
 @pytest.mark.one_server("mysql")
 @pytest.mark.timeout(300)
 def test_documented_commands_set_up_a_database(new_database_url: str, tmp_path: Path) -> None:
-    (commands,) = find_blocks("how-to/set-up-a-database", "Use MySQL or MariaDB")
+    (commands,) = find_blocks("Use MySQL or MariaDB", "sh", page="set-up-a-database")
     commands = commands.replace(DOCUMENTED_URL, new_database_url)
     output = run_shell(commands, tmp_path, environment("", {"RESTANTE_INSTANCE": str(tmp_path)}))
     assert "Self-test passed" in output
@@ -135,7 +125,7 @@ def test_documented_commands_copy_sqlite_to_mysql(
     RestanteCommand(installation["RESTANTE_DATABASE_URL"], settings=installation).create_tenant(
         "acme"
     )
-    (commands,) = find_blocks("how-to/set-up-a-database", "Move from SQLite to MySQL")
+    (commands,) = find_blocks("Move from SQLite to MySQL", "sh", page="set-up-a-database")
     run_shell(commands.replace(DOCUMENTED_URL, new_database_url), tmp_path, installation)
     cursor.execute(f"SELECT name FROM `{name}`.restante_tenant")
     assert cursor.fetchall() == (("acme",),)

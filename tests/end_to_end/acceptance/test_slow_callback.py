@@ -22,7 +22,7 @@ from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer
+from tests.support.serving import Serve
 from tests.support.waiting import wait_until
 from tests.support.world import verbs
 
@@ -75,7 +75,7 @@ def serve_behind_caddy(folder: Path, handler: Callable[[Delivery], object]) -> I
 @pytest.mark.sqlite_only
 @pytest.mark.timeout(300)
 def test_handler_that_takes_45_seconds_runs_once(
-    migrated_database_url: str, serve: Callable[..., LiveServer], tmp_path: Path
+    migrated_database_url: str, serve: Serve, tmp_path: Path
 ) -> None:
     runs = []
 

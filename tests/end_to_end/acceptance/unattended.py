@@ -14,8 +14,9 @@ from restante_agent.types import EventDetail
 from tests.end_to_end.acceptance.github_bodies import Body, find_body
 from tests.end_to_end.acceptance.github_sender import GitHubSender
 from tests.end_to_end.acceptance.stepped_model import PATIENCE_SECONDS, Push, SteppedModel
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.harness.workstation import Workstation
-from tests.sdk.python.real_server import COMMAND, Account
+from tests.sdk.python.real_server import Account
 from tests.support.factories import enroll_tenant
 from tests.support.phone import open_phone
 from tests.support.processes import Process

@@ -6,9 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
-from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
@@ -16,18 +14,7 @@ from restante.ids import new_id
 from tests.blueprints.oauth.forged_tokens import encode
 from tests.end_to_end.attacks.http_client import AttackClient, AttackResponse
 from tests.end_to_end.attacks.target_server import Attacker
-from tests.support.signer import public_jwk
-
-
-def signature(key: Any, message: bytes) -> bytes:
-    """Return a JWS signature (RFC 7518, section 3; RFC 8037)."""
-    if isinstance(key, ed25519.Ed25519PrivateKey):
-        return key.sign(message)
-    if isinstance(key, ec.EllipticCurvePrivateKey):
-        r, s = decode_dss_signature(key.sign(message, ec.ECDSA(hashes.SHA256())))
-        return r.to_bytes(32) + s.to_bytes(32)
-    assert isinstance(key, rsa.RSAPrivateKey)
-    return key.sign(message, padding.PSS(padding.MGF1(hashes.SHA512()), 64), hashes.SHA512())
+from tests.support.signer import public_jwk, signature_of
 
 
 def algorithm(key: Any) -> str:
@@ -65,7 +52,7 @@ class KeyClient:
     def made(self, header: dict[str, Any], claims: dict[str, Any]) -> str:
         parts = [json.dumps(part).encode() for part in (header, claims)]
         message = ".".join(map(encode, parts))
-        return f"{message}.{encode(signature(self.key, message.encode()))}"
+        return f"{message}.{encode(signature_of(self.key, message.encode()))}"
 
     def request_token(self, assertion: str | None = None, **form: str) -> AttackResponse:
         """Request a token with an assertion."""

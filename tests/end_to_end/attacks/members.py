@@ -16,7 +16,7 @@ from restante.models.members import LoginMethod, Role
 from tests.end_to_end.attacks.http_client import FORM, AttackClient, AttackResponse
 from tests.end_to_end.attacks.target_server import TargetTenant
 
-_CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
+_CSRF = re.compile(r'name="csrf" value="([^"]+)"')
 
 
 @dataclass(frozen=True)
@@ -32,12 +32,14 @@ class MemberSession:
     def get(self, target: str) -> AttackResponse:
         return self.client.send("GET", target, {"Cookie": self._cookie})
 
+    def read_csrf(self) -> str:
+        """Return the CSRF token in the member's forms."""
+        return _CSRF.findall(self.get("/device").text)[0]
+
     def post(self, target: str, *, csrf: str | None = None, **form: str) -> AttackResponse:
         """Submit a form of the /device page, by default with its CSRF token."""
         if csrf is None:
-            found = _CSRF.search(self.get("/device").data)
-            assert found
-            csrf = found[1].decode()
+            csrf = self.read_csrf()
         fields = {"Cookie": self._cookie, "Origin": self.origin, "Content-Type": FORM}
         return self.client.send("POST", target, fields, urlencode({"csrf": csrf, **form}).encode())
 

@@ -22,10 +22,13 @@ from tests.end_to_end.attacks.http_client import AttackClient, AttackResponse
 from tests.support.factories import EnrolledTenant, enroll_tenant
 from tests.support.http_client import bearer
 from tests.support.serving import SECRET_KEY
+from tests.support.waiting import wait_until
 from tests.support.world import Caller, verbs
 
 T = TypeVar("T")
 SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
+ON_EVERY_WORKER = 12
+"""So many requests most likely reach each worker."""
 
 
 @dataclass
@@ -144,3 +147,17 @@ class Attacker(Caller):
         """Return a validly signed token with a changed header. None removes a field."""
         header = {**forged_tokens.header_of(self.token), **changes}
         return self.forged(header={k: v for k, v in header.items() if v is not None})
+
+
+def assert_rejected(who: Attacker, *tokens: str) -> None:
+    for token in tokens:
+        assert who.stats(token).is_invalid_token, token[-80:]
+
+
+def wait_until_rejected(who: Attacker, *tokens: str) -> None:
+    """Wait until every worker rejects the tokens (default: the attacker's own)."""
+    repeated = (tokens or (who.token,)) * ON_EVERY_WORKER
+    wait_until(
+        lambda: all(who.stats(token).is_invalid_token for token in repeated),
+        "every worker to reject the tokens",
+    )

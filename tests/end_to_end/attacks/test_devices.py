@@ -119,7 +119,7 @@ def test_user_code_guessing_is_rate_limited(
     """The limits per minute are 10 per member or address, and 200 per tenant."""
     bob.target_server.change(delete(FailedAttempt))
     code = begin(bob)["user_code"]
-    csrf = csrf_of(manager)
+    csrf = manager.read_csrf()
     for _ in range(MAX_WRONG_CODES):
         assert manager.post("/device", csrf=csrf, user_code="BCDFG-BCDFG").status_code == 404
     for target in ("/device", "/device/approve", "/device/refuse"):
@@ -145,13 +145,6 @@ def test_user_code_guessing_is_rate_limited(
     assert manager.approve(code).status_code == 200
 
 
-def csrf_of(manager: MemberSession) -> str:
-    """Return the CSRF token in the member's forms."""
-    return (
-        manager.get("/device").data.decode().partition('name="csrf" value="')[2].partition('"')[0]
-    )
-
-
 def test_opening_verification_url_does_not_approve(bob: Attacker, manager: MemberSession) -> None:
     """Approval needs the form, which is bound to the member's session."""
     begun = begin(bob)
@@ -160,7 +153,7 @@ def test_opening_verification_url_does_not_approve(bob: Attacker, manager: Membe
         page = manager.get(target)
         assert page.status_code == 200
         assert begun["user_code"].encode() in page.data
-    for csrf in ("", "x", csrf_of(new_member(bob.tenant))):
+    for csrf in ("", "x", new_member(bob.tenant).read_csrf()):
         response = manager.post(
             "/device/approve", csrf=csrf, user_code=begun["user_code"], same="yes"
         )

@@ -12,15 +12,10 @@ from joserfc.jwk import OKPKey
 from restante.auth.access_tokens import LEEWAY_SECONDS, LIFETIME_SECONDS
 from restante.auth.credentials import add_client_key
 from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
-from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant, assert_rejected
 from tests.support.world import unknown_id
 
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-
-
-def assert_rejected(alice: Attacker, *tokens: str) -> None:
-    for token in tokens:
-        assert alice.stats(token).is_invalid_token, token[-80:]
 
 
 def assert_accepted(alice: Attacker, *tokens: str) -> None:

@@ -17,7 +17,7 @@ from joserfc.jwk import OKPKey
 from restante.auth import access_tokens
 from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
-from tests.end_to_end.attacks.target_server import Attacker
+from tests.end_to_end.attacks.target_server import Attacker, assert_rejected
 
 ALGORITHMS = ("none", "nOnE", "None", "NONE", "")
 
@@ -32,11 +32,6 @@ def sign_with_hmac(alice: Attacker, secret: bytes, **header: object) -> str:
     """Return a token signed with an HMAC."""
     message = unsigned(alice, alg="HS256", **header)
     return f"{message}.{encode(hmac.digest(secret, message.encode(), sha256))}"
-
-
-def assert_rejected(alice: Attacker, *tokens: str) -> None:
-    for token in tokens:
-        assert alice.stats(token).is_invalid_token, token[:80]
 
 
 def test_alg_none_is_rejected(alice: Attacker) -> None:

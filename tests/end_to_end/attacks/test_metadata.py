@@ -17,7 +17,7 @@ from tests.blueprints.oauth.forged_tokens import header_of
 from tests.end_to_end.attacks.clients import algorithm, register_key
 from tests.end_to_end.attacks.logins import begin, log_in, poll, refresh
 from tests.end_to_end.attacks.members import new_member
-from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant, wait_until_rejected
 from tests.support.serving import SECRET_KEY
 from tests.support.waiting import wait_until
 
@@ -77,13 +77,6 @@ def test_key_set_contains_only_public_keys(alice: Attacker) -> None:
 
 def kids(who: Attacker) -> set[str]:
     return {key["kid"] for key in who.client.get(KEYS).json["keys"]}
-
-
-def wait_until_rejected(who: Attacker) -> None:
-    wait_until(
-        lambda: all(who.stats().is_invalid_token for _ in range(12)),
-        "every worker to refuse tokens of the key that is gone",
-    )
 
 
 @pytest.mark.usefixtures("real_server")

@@ -16,9 +16,8 @@ from restante.models.auth import Login, RefreshToken
 from restante.storage.clock import database_now
 from tests.end_to_end.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.end_to_end.attacks.members import new_member
-from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant, wait_until_rejected
 from tests.support.http_client import bearer
-from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
 
@@ -45,10 +44,6 @@ def later(bob: Attacker, seconds: float) -> None:
     bob.target_server.run(move)
 
 
-def is_dead(bob: Attacker, *tokens: str) -> bool:
-    return all(bob.stats(token).is_invalid_token for token in tokens for _ in range(4))
-
-
 def test_refresh_rotates_the_token(bob: Attacker) -> None:
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"])
@@ -71,7 +66,7 @@ def test_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: int) -> 
     assert refresh(bob, made[reused]["refresh_token"]).error == "400 invalid_grant"
     assert refresh(bob, made[-1]["refresh_token"]).error == "400 invalid_grant"
     tokens = [one["access_token"] for one in made]
-    wait_until(lambda: is_dead(bob, *tokens), "the tokens of a stolen login to end")
+    wait_until_rejected(bob, *tokens)
     (alarm,) = bob.target_server.audited("refresh.reuse", bob.id)
     assert (alarm.outcome, alarm.address) == ("refused", bob.client.source_address)
     assert alarm.request_id

@@ -9,10 +9,9 @@ from restante.models.accounts import Client
 from tests.end_to_end.attacks.clients import register_key
 from tests.end_to_end.attacks.http_client import AttackResponse
 from tests.end_to_end.attacks.logins import log_in, refresh
-from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.end_to_end.attacks.target_server import Attacker, TargetTenant, wait_until_rejected
 from tests.support.http_client import basic, bearer
 from tests.support.serving import LiveServer
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("backend")
 
@@ -25,13 +24,6 @@ def revoke(who: Attacker, token: str, **form: str) -> AttackResponse:
 
 def introspect(who: Attacker, token: str, **form: str) -> AttackResponse:
     return who.client.form("/oauth/introspect", who.basic, token=token, **form)
-
-
-def wait_until_rejected(who: Attacker, *tokens: str) -> None:
-    wait_until(
-        lambda: all(who.stats(token).is_invalid_token for token in tokens for _ in range(6)),
-        "every worker to refuse them",
-    )
 
 
 def test_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:

@@ -12,7 +12,12 @@ from restante.members.sessions import begin_session
 from restante.models.accounts import Client
 from restante.models.members import LoginMethod, Member, Role
 from tests.blueprints.oauth.forged_tokens import payload_of
-from tests.end_to_end.attacks.target_server import Attacker, TargetTenant
+from tests.end_to_end.attacks.target_server import (
+    ON_EVERY_WORKER,
+    Attacker,
+    TargetTenant,
+    wait_until_rejected,
+)
 from tests.support.http_client import bearer
 from tests.support.waiting import wait_until
 from tests.support.world import unknown_id
@@ -21,7 +26,6 @@ pytestmark = pytest.mark.usefixtures("backend")
 
 ALL = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 SCOPES = " ".join(ALL)
-ON_EVERY_WORKER = 12
 
 
 @pytest.fixture
@@ -168,10 +172,7 @@ def test_disabled_agent_loses_access_on_every_worker(alice: Attacker, acme: Targ
     service = acme.service("tenant:agents:read").signed_in()
     assert alice.stats().status_code == 200
     status_of(alice.target_server, alice, "disabled")
-    wait_until(
-        lambda: all(alice.stats().is_invalid_token for _ in range(ON_EVERY_WORKER)),
-        "every worker to refuse a disabled agent",
-    )
+    wait_until_rejected(alice)
     assert alice.request_token().error == "401 invalid_client"
     introspection = service.client.form("/oauth/introspect", service.basic, token=alice.token)
     assert introspection.json == {"active": False}
@@ -189,10 +190,7 @@ def test_revoked_access_token_is_rejected(alice: Attacker) -> None:
     other = alice.signed_in()
     given_back = alice.client.form("/oauth/revoke", alice.basic, token=alice.token)
     assert given_back.status_code == 200
-    wait_until(
-        lambda: all(alice.stats().is_invalid_token for _ in range(ON_EVERY_WORKER)),
-        "every worker to refuse a revoked token",
-    )
+    wait_until_rejected(alice)
     assert other.stats().status_code == 200
     (entry,) = alice.target_server.audited("token.revoke", alice.id)
     assert (entry.actor_kind, entry.actor_id, entry.outcome) == ("agent", alice.id, "done")

@@ -1,4 +1,7 @@
-"""Provide Chromium. If it is unavailable, tests are skipped, or fail when CI is set."""
+"""Provide Chromium, and a default page and server that most modules override.
+
+If Chromium is unavailable, tests are skipped, or fail when CI is set.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page
 
+from tests.end_to_end.browser.navigation import open_tab
 from tests.support.factories import enroll_tenant
-from tests.support.programs.chromium import STEP_MILLISECONDS, chromium
+from tests.support.programs.chromium import chromium
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer
 from tests.support.world import verbs
@@ -35,8 +39,7 @@ def served(tmp_path: Path) -> Iterator[LiveServer]:
 def page(browser: Browser) -> Iterator[Page]:
     """A 360 px page without JavaScript. CSP violations fail the test."""
     context = browser.new_context(java_script_enabled=False, viewport={"width": 360, "height": 700})
-    context.set_default_timeout(STEP_MILLISECONDS)
-    new_page = context.new_page()
+    new_page = open_tab(context)
     received: list[str] = []
     new_page.on("console", lambda message: received.append(message.text))
     yield new_page

@@ -11,9 +11,9 @@ from pathlib import Path
 import psutil
 from playwright.sync_api import Browser, Locator, Page, expect
 
+from tests.end_to_end.browser.navigation import open_tab
 from tests.support.ports import free_port
 from tests.support.processes import Process
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.serving import RESTANTE, environment
 from tests.support.waiting import wait_until
 
@@ -41,9 +41,7 @@ def live_demo(browser: Browser, folder: Path, program: Path | str = RESTANTE) ->
     try:
         wait_until(lambda: "/sign-in/" in server.tail(), "the demo starts", timeout_seconds=100)
         with browser.new_context(base_url=f"http://127.0.0.1:{port}") as context:
-            context.set_default_timeout(STEP_MILLISECONDS)
-            expect.set_options(timeout=STEP_MILLISECONDS)
-            page = context.new_page()
+            page = open_tab(context)
             page.goto(re.findall(r"/sign-in/\S+", server.tail())[0])
             page.get_by_role("button", name="Sign in").click()
             yield LiveDemo(server, page)

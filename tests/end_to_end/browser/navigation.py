@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from playwright.sync_api import Page, expect
+from playwright.sync_api import BrowserContext, Page, expect
+
+from tests.support.programs.chromium import STEP_MILLISECONDS
+
+
+def open_tab(context: BrowserContext) -> Page:
+    """Open a page whose steps and assertions wait long enough for a busy machine."""
+    context.set_default_timeout(STEP_MILLISECONDS)
+    expect.set_options(timeout=STEP_MILLISECONDS)
+    return context.new_page()
 
 
 def press(page: Page, name: str) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal
 
@@ -11,10 +11,10 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.end_to_end.browser.accessibility import overflow_pixels
+from tests.end_to_end.browser.navigation import open_tab
 from tests.support.programs import axe_core
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer
+from tests.support.serving import LiveServer, Serve
 
 pytestmark = [
     pytest.mark.version_matrix(reason="renders the whole API for each language, theme and width"),
@@ -26,7 +26,7 @@ REPORT_VIOLATIONS = """document.addEventListener("securitypolicyviolation",
 
 
 @pytest.fixture
-def server(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
+def server(serve: Serve, tmp_path: Path) -> LiveServer:
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     return serve(f"sqlite:///{tmp_path / 'demo.db'}", settings=settings, demo=True)
 
@@ -39,12 +39,10 @@ def page(browser: Browser, server: LiveServer) -> Iterator[Page]:
     """
     origin = f"http://localhost:{server.port}"
     context = browser.new_context(base_url=origin, viewport={"width": 1440, "height": 900})
-    context.set_default_timeout(STEP_MILLISECONDS)
-    expect.set_options(timeout=STEP_MILLISECONDS)
     messages: list[tuple[str, str]] = []
     urls: list[str] = []
     context.on("request", lambda request: urls.append(request.url))
-    new_page = context.new_page()
+    new_page = open_tab(context)
     new_page.add_init_script(REPORT_VIOLATIONS)
     new_page.on("console", lambda message: messages.append((message.type, message.text)))
     new_page.on("pageerror", lambda error: messages.append(("error", str(error))))

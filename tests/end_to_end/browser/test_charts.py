@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import SeededServer, publications, seeded_server, send
 from tests.support.databases.per_worker import create_empty
-from tests.support.programs.chromium import STEP_MILLISECONDS
 
 pytestmark = pytest.mark.timeout(300)
 AGENT = "night-batch"
@@ -32,8 +32,7 @@ def open_metrics(browser: Browser, server: SeededServer, **options: Any) -> Iter
     """Open an agent's charts of the last hour. Fail on any script error or CSP violation."""
     errors: list[str] = []
     with server.context(browser, viewport={"width": 1280, "height": 900}, **options) as context:
-        context.set_default_timeout(STEP_MILLISECONDS)
-        page = context.new_page()
+        page = open_tab(context)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda message: errors.append(message.text))
         page.goto(f"/inboxes/{server.agents[AGENT].id}/metrics?range=1h")

@@ -14,12 +14,12 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.models.members import Role
 from restante_agent import Agent, Delivery
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.sdk.python.agents import running
 from tests.sdk.python.real_server import Account
 from tests.support.databases.per_worker import create_empty
 from tests.support.programs.axe_core import found_by, script
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.world import Caller, verbs
 
@@ -50,9 +50,7 @@ def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     """A tenant admin's page. Script errors fail the test."""
     permissions = ["clipboard-read", "clipboard-write"]
     context = server.context(browser, Role.TENANT_ADMIN, permissions=permissions)
-    context.set_default_timeout(STEP_MILLISECONDS)
-    expect.set_options(timeout=STEP_MILLISECONDS)
-    opened = context.new_page()
+    opened = open_tab(context)
     errors: list[str] = []
     opened.on("pageerror", lambda error: errors.append(str(error)))
     yield opened

@@ -16,6 +16,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from restante.models.members import Role
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import (
     TENANT,
     SeededServer,
@@ -25,7 +26,6 @@ from tests.end_to_end.browser.seeded_server import (
 )
 from tests.support.databases.per_worker import create_empty
 from tests.support.databases.session import known_url
-from tests.support.programs.chromium import STEP_MILLISECONDS
 
 pytestmark = pytest.mark.timeout(400)
 REDRIVE_TIMEOUT_MS = 300_000
@@ -52,9 +52,7 @@ def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     """A tenant admin's page. CSP violations and script errors fail the test."""
     how = {"viewport": {"width": 1440, "height": 900}, "timezone_id": "Asia/Kolkata"}
     context = server.context(browser, Role.TENANT_ADMIN, **how)
-    context.set_default_timeout(STEP_MILLISECONDS)
-    expect.set_options(timeout=STEP_MILLISECONDS)
-    one = context.new_page()
+    one = open_tab(context)
     messages: list[str] = []
     thrown: list[str] = []
     one.on("pageerror", lambda error: thrown.append(str(error)))

@@ -14,13 +14,13 @@ from playwright.sync_api import Browser
 from restante.models.members import Role
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.end_to_end.browser.accessibility import find_problems, overflow_pixels
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.pages import pages_of
 from tests.end_to_end.browser.seeded_conversation import CORRELATION_ID
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
 from tests.support.databases.session import known_url
 from tests.support.programs.axe_core import script
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = [
@@ -65,8 +65,7 @@ def test_pages_pass_axe_and_do_not_overflow(
     faults: list[str] = []
     for role, mine in ((Role.TENANT_ADMIN, True), (Role.PLATFORM_ADMIN, False)):
         context = server.context(browser, role)
-        context.set_default_timeout(STEP_MILLISECONDS)
-        page = context.new_page()
+        page = open_tab(context)
         page.add_init_script(axe)
         page.on("console", lambda message, found=faults: found.append(message.text))
         page.on("pageerror", lambda error, found=faults: found.append(str(error)))
@@ -129,8 +128,7 @@ def test_redrive_form_survives_back_and_submits_on_enter(
     browser: Browser, server: SeededServer
 ) -> None:
     context = server.context(browser, Role.TENANT_ADMIN, java_script_enabled=False)
-    page = context.new_page()
-    page.set_default_timeout(STEP_MILLISECONDS)
+    page = open_tab(context)
     page.goto("/quarantine/redrive?all=yes")
     page.get_by_label("Reason").fill("it is always euros")
     page.get_by_role("button", name="Refresh counts").click()
@@ -151,8 +149,7 @@ def test_form_state_survives_theme_change_and_history_navigation(
     browser: Browser, server: SeededServer
 ) -> None:
     context = server.context(browser, Role.TENANT_ADMIN)
-    page = context.new_page()
-    page.set_default_timeout(STEP_MILLISECONDS)
+    page = open_tab(context)
     page.goto("/quarantine/redrive?all=yes")
     page.get_by_label("Reason").fill("half a reason")
     page.get_by_title("Dark theme").click()

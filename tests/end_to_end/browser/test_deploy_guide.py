@@ -16,16 +16,15 @@ import httpx
 import pytest
 from anyio.from_thread import start_blocking_portal
 from mcp import Client, StdioServerParameters
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page
 
 from tests.docs.pages import find_blocks
 from tests.end_to_end.acceptance.proxies import SAMPLES, replaced
-from tests.end_to_end.browser.navigation import expect_heading, follow, press
+from tests.end_to_end.browser.navigation import expect_heading, follow, open_tab, press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs import debian
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.waiting import wait_until
 
@@ -64,9 +63,7 @@ def stack() -> Iterator[ExitStack]:
 def page(browser: Browser) -> Iterator[Page]:
     """Open a page that accepts any certificate. The other clients verify Caddy's."""
     with browser.new_context(ignore_https_errors=True) as context:
-        context.set_default_timeout(STEP_MILLISECONDS)
-        expect.set_options(timeout=STEP_MILLISECONDS)
-        page = context.new_page()
+        page = open_tab(context)
         VirtualAuthenticator(page)
         yield page
 

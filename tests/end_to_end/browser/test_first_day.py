@@ -26,12 +26,11 @@ from restante_agent._internal.http import Request
 from restante_agent.resources.base import Call
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.verifiers import parse_request
-from tests.end_to_end.browser.navigation import expect_heading, follow, press
+from tests.end_to_end.browser.navigation import expect_heading, follow, open_tab, press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.restante.egress.servers import TlsServer, serving
 from tests.support.ports import free_port
 from tests.support.processes import Process
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.serving import LiveServer
 
 pytestmark = pytest.mark.timeout(400)
@@ -90,9 +89,7 @@ def database(server: LiveServer) -> Database:
 @pytest.fixture
 def page(browser: Browser) -> Iterator[Page]:
     with browser.new_context(viewport={"width": 1440, "height": 900}) as context:
-        context.set_default_timeout(STEP_MILLISECONDS)
-        expect.set_options(timeout=STEP_MILLISECONDS)
-        page = context.new_page()
+        page = open_tab(context)
         VirtualAuthenticator(page)
         yield page
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.passkeys import age_sessions
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
-from tests.support.programs.chromium import STEP_MILLISECONDS
 
 pytestmark = pytest.mark.timeout(400)
 _RECORD_REQUESTS = """
@@ -32,10 +32,8 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     problems: list[str] = []
     with server.context(browser) as context:
-        context.set_default_timeout(STEP_MILLISECONDS)
-        expect.set_options(timeout=STEP_MILLISECONDS)
         context.add_init_script(_RECORD_REQUESTS)
-        page = context.new_page()
+        page = open_tab(context)
         page.on("pageerror", lambda error: problems.append(str(error)))
         page.on("console", lambda message: problems.append(message.text))
         yield page

@@ -10,13 +10,12 @@ import pytest
 from playwright.sync_api import Browser
 
 from tests.end_to_end.browser.accessibility import check_page
-from tests.end_to_end.browser.navigation import press
+from tests.end_to_end.browser.navigation import open_tab, press
 from tests.support.factories import enroll_tenant
 from tests.support.programs.axe_core import script
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.ntfy import run_ntfy
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import LiveServer
+from tests.support.serving import Serve
 
 pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a real ntfy server")
 
@@ -24,7 +23,7 @@ pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a re
 def test_member_sets_up_a_protected_ntfy_topic(
     browser: Browser,
     migrated_on: Callable[[str], str],
-    serve: Callable[..., LiveServer],
+    serve: Serve,
     tmp_path: Path,
 ) -> None:
     database_url = migrated_on("sqlite")
@@ -33,9 +32,8 @@ def test_member_sets_up_a_protected_ntfy_topic(
         enroll_tenant(served.database, name="acme")
         options = ("--tenant", "acme", "--email", "ops@example.com", "--role", "operator")
         invitation = served.command.text("member", "invite", *options)
-        context.set_default_timeout(STEP_MILLISECONDS)
         context.add_init_script(skip_if_unavailable(script))
-        page = context.new_page()
+        page = open_tab(context)
         page.goto(re.findall(r"http://\S+", invitation)[0])
         with page.expect_navigation():
             page.locator("button.primary").click()

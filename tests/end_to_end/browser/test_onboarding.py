@@ -14,11 +14,11 @@ from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import update
 
 from restante.models.accounts import Tenant
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
 from tests.support.paths import ROOT
 from tests.support.processes import Process
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -39,9 +39,7 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 @pytest.fixture
 def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     context = server.context(browser, permissions=["clipboard-read", "clipboard-write"])
-    context.set_default_timeout(STEP_MILLISECONDS)
-    expect.set_options(timeout=STEP_MILLISECONDS)
-    yield context.new_page()
+    yield open_tab(context)
     context.close()
 
 

@@ -12,12 +12,11 @@ from playwright.sync_api import Browser, Page, expect
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
 from tests.end_to_end.browser.accessibility import check_page
-from tests.end_to_end.browser.navigation import press
+from tests.end_to_end.browser.navigation import open_tab, press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.end_to_end.browser.seeded_server import SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
 from tests.support.programs.axe_core import script
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.timeout(400)
@@ -33,9 +32,8 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 @pytest.fixture
 def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     with browser.new_context(base_url=server.url) as context:
-        context.set_default_timeout(STEP_MILLISECONDS)
         context.add_init_script(skip_if_unavailable(script))
-        yield context.new_page()
+        yield open_tab(context)
 
 
 def test_enrol_sign_in_confirm_and_resume(page: Page, server: SeededServer) -> None:

@@ -11,9 +11,9 @@ from playwright.sync_api import Browser, Page, expect
 from restante.models.members import Role
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import TENANT, ask_about_review, seeded_server
 from tests.support.programs.axe_core import found_by, script
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.world import verbs
 
@@ -52,8 +52,7 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         ids = [ask(asker, inbox, payload, project="billing") for payload in payloads]
         size = {"width": WIDTH, "height": HEIGHT}
         context = server.context(browser, Role.OPERATOR, viewport=size, has_touch=True)
-        context.set_default_timeout(STEP_MILLISECONDS)
-        page = context.new_page()
+        page = open_tab(context)
         page.add_init_script(skip_if_unavailable(script))
 
         page.goto("/questions")

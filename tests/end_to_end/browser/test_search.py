@@ -6,8 +6,8 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, expect
 
+from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import TENANT, seeded_server
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.world import verbs
 
 
@@ -17,8 +17,7 @@ def test_suggestions_and_chips_lead_to_the_event(browser: Browser, tmp_path: Pat
         for key in ("first", "second"):
             agent.publish(agent, project="billing", type="invoice.paid", ordering_key=key)
         with server.context(browser) as context:
-            context.set_default_timeout(STEP_MILLISECONDS)
-            page = context.new_page()
+            page = open_tab(context)
             page.goto("/search")
             box = page.get_by_role("combobox")
             box.fill("PAID")
@@ -42,8 +41,7 @@ def test_back_returns_to_payloads_and_to_the_page_of_a_secret(
         agent = server.world.agent(TENANT, "night-batch", verbs("billing"))
         agent.publish(agent, project="billing", payload={"customer": "Nordvik"})
         with server.context(browser) as context:
-            context.set_default_timeout(STEP_MILLISECONDS)
-            page = context.new_page()
+            page = open_tab(context)
             page.goto("/events?inbox=night-batch")
             page.locator("#payload-text").fill("nordvik")
             page.keyboard.press("Enter")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,18 +13,17 @@ from sqlalchemy import NullPool, create_engine, update
 
 from restante.models.members import MemberSession
 from tests.docs.pages import blocks
+from tests.end_to_end.browser.navigation import open_tab
 from tests.support.factories import enroll_tenant
 from tests.support.paths import ROOT
 from tests.support.ports import free_port
-from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.gitea import OWNER, PASSWORD, Gitea, run_gitea
-from tests.support.serving import LiveServer
+from tests.support.serving import LiveServer, Serve
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the sign-in for each identity provider"),
     pytest.mark.timeout(400),
 ]
-Serve = Callable[..., LiveServer]
 
 
 def read_recipe() -> dict[str, str]:
@@ -78,8 +77,7 @@ def serve(gitea: Gitea, tmp_path: Path) -> Iterator[Serve]:
 def open_console(browser: Browser, served: LiveServer, path: str) -> Page:
     """Open a page in a browser profile that has no cookies."""
     context = browser.new_context(base_url=served.url.replace("127.0.0.1", "localhost"))
-    context.set_default_timeout(STEP_MILLISECONDS)
-    page = context.new_page()
+    page = open_tab(context)
     page.goto(path)
     return page
 

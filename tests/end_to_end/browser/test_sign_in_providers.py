@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from tests.end_to_end.browser.navigation import open_tab
 from tests.support.factories import enroll_tenant
 from tests.support.ports import free_port
 from tests.support.programs.chromium import STEP_MILLISECONDS
@@ -97,8 +98,7 @@ def visit(browser: Browser) -> Iterator[Callable[[], Page]]:
 
     def new() -> Page:
         contexts.append(browser.new_context())
-        page = contexts[-1].new_page()
-        page.set_default_timeout(STEP_MILLISECONDS)
+        page = open_tab(contexts[-1])
         page.on(
             "console",
             lambda said: broken.append(said.text) if "Content Security" in said.text else None,

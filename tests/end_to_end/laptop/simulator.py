@@ -27,8 +27,9 @@ from restante_agent import Publication
 from restante_agent.types import Receipt
 from tests.blueprints.console.support.html import parse
 from tests.end_to_end.laptop.network import LossyNetwork
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.logins import InvitedMember, get_state_dir, log_in_home
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.simulations.chaos.clocks import install_faketime
 from tests.support.ports import free_port
 from tests.support.processes import Process

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.end_to_end.laptop.simulator import HOUR, MINUTE, NIGHT, Laptop, Simulation, wait_for
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.harness.workstation import Workstation
-from tests.sdk.python.real_server import COMMAND
 from tests.support.scripted_model import Model, serve_model
 
 pytestmark = pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")

@@ -10,7 +10,7 @@ from filelock import FileLock
 
 from tests.end_to_end.laptop.network import Loss, Part
 from tests.end_to_end.laptop.simulator import DAY, MINUTE, NIGHT, Laptop, Simulation, wait_for
-from tests.sdk.python.real_server import COMMAND
+from tests.sdk.python.command_line import COMMAND
 from tests.support.processes import is_running
 
 pytestmark = pytest.mark.long_simulation(reason="simulates nights and power cuts on a laptop")

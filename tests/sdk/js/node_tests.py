@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,6 +12,7 @@ from tests.sdk.python.real_server import Account
 from tests.support.paths import ROOT
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import inherit_environment
 
 HERE = Path(__file__).parent
 CASES = HERE / "cases"
@@ -61,8 +61,7 @@ def run_cases(folder: Path, *names: str, env: Mapping[str, str] | None = None) -
 
 def environment(extra: Mapping[str, str]) -> dict[str, str]:
     """Return this process's environment without its RESTANTE_ variables, plus `extra`."""
-    inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
-    return {**inherited, "NODE_NO_WARNINGS": "1", **extra}
+    return {**inherit_environment(), "NODE_NO_WARNINGS": "1", **extra}
 
 
 def run_program(

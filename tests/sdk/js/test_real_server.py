@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -92,15 +91,8 @@ async ({url, agentId}) => {
 def allow_origin(signed_server: SdkServer, origin: str) -> None:
     """Allow cross-origin requests from `origin` to the tenant."""
     admin = signed_server.service("tenant:agents:write")
-    token = admin.caller.signed_in().token
-    request = urllib.request.Request(
-        f"{admin.url}/api/v1/admin/tenant",
-        data=json.dumps({"allowed_origins": [origin]}).encode(),
-        method="PATCH",
-        headers={"Authorization": f"Bearer {token}", "Content-Type": "application/json"},
-    )
-    with urllib.request.urlopen(request, timeout=20) as response:
-        assert response.status == 200
+    body = {"allowed_origins": [origin]}
+    assert admin.caller.signed_in().call("PATCH", "admin/tenant", json=body).status_code == 200
 
 
 def open_tab(context: BrowserContext, origin: str, account: Account) -> Page:
@@ -176,10 +168,6 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     assert second.evaluate("warnings") == []
     summary = second.evaluate("agent.stop(), running")
     assert summary["acked"] == summary["claimed"] >= 1
-    path = f"{account.url}/api/v1/agents/{account.client_id}/signing-keys"
-    token = account.caller.signed_in().token
-    request = urllib.request.Request(path, headers={"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request, timeout=20) as response:
-        assert len(json.load(response)["keys"]) == 1
+    assert len(account.caller.signed_in().get("A/signing-keys").json["keys"]) == 1
     context.close()
     site.close()

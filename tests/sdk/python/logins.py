@@ -1,15 +1,12 @@
-"""Log a home directory in as an agent, without the pauses of `restante-agent login`."""
+"""Log in as an agent with the device flow, which a member approves."""
 
 from __future__ import annotations
 
-import json
-import os
 import re
-import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import closing, nullcontext
-from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -22,9 +19,10 @@ from restante_agent.auth.store import SavedLogin
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
 from tests.blueprints.console.support.html import Element, parse
-from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer
+from tests.sdk.python.command_line import COMMAND, AgentCommand
+from tests.sdk.python.real_server import PROJECT, SdkServer
 from tests.support.processes import Process
-from tests.support.serving import LiveServer
+from tests.support.serving import LiveServer, inherit_environment
 from tests.support.waiting import wait_until
 
 _STATE = "Library/Application Support" if sys.platform == "darwin" else ".local/state"
@@ -38,7 +36,10 @@ def get_state_dir(home: Path) -> Path:
 def log_in_home(
     server: SdkServer, home: Path, agent_id: str, *actions: str, member: InvitedMember | None = None
 ) -> None:
-    """Run the device flow for these actions in the project (default: read, claim, publish)."""
+    """Log a home directory in, without the pauses of `restante-agent login`.
+
+    The login covers these actions in the project (default: read, claim, publish).
+    """
     url = server.served.settings["RESTANTE_PUBLIC_URL"]
     person = member or InvitedMember(server.served, server.tenant, f"{uuid4()}@example.com")
     exchange = log_in(
@@ -96,29 +97,24 @@ class InvitedMember:
         self.send(action, **same, **typed)
 
 
-@dataclass
-class LoginMachine:
+class LoginMachine(AgentCommand):
     """A machine with a state directory and no client secret."""
 
-    server: SdkServer
-    folder: Path
-    variables: dict[str, str] = field(default_factory=dict)
-    command: tuple[str, ...] = tuple(COMMAND)
+    def __init__(
+        self,
+        server: SdkServer,
+        folder: Path,
+        variables: dict[str, str] | None = None,
+        command: Sequence[str] = COMMAND,
+    ) -> None:
+        state = {"RESTANTE_STATE_DIR": str(folder / "state")}
+        super().__init__(inherit_environment() | state | (variables or {}), command)
+        self.server, self.folder = server, folder
 
-    @property
-    def environment(self) -> dict[str, str]:
-        inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
-        return {
-            **inherited,
-            "RESTANTE_STATE_DIR": str(self.folder / "state"),
-            **self.variables,
-        }
-
-    def start(self, *args: str) -> Process:
+    def start_login(self, *args: str) -> Process:
         log = self.folder / "login.log"
         log.unlink(missing_ok=True)
-        url = self.server.served.url
-        return Process([*self.command, "login", "--url", url, *args], log=log, env=self.environment)
+        return self.start("login", "--url", self.server.served.url, *args, log=log)
 
     def read_code(self, login: Process) -> str:
         found = wait_until(lambda: CODE.search(login.log.read_text()), "the code")
@@ -126,22 +122,6 @@ class LoginMachine:
 
     def wait_for_exit(self, login: Process) -> int:
         return int(login.popen.wait(60))
-
-    def run(self, *args: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [*self.command, *args],
-            input=stdin,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=90,
-            env=self.environment,
-        )
-
-    def json(self, *args: str, code: int = 0) -> Any:
-        process = self.run(*args, "--json")
-        assert process.returncode == code, process.stdout + process.stderr
-        return json.loads(process.stdout)
 
 
 def scope_options(*verbs: str) -> list[str]:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -13,13 +11,13 @@ from typing import Any
 from restante_agent import AsyncClient, Client
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
+from tests.sdk.python.command_line import AgentCommand, client_variables
 from tests.support.factories import enroll_tenant
 from tests.support.http_client import HttpClient
 from tests.support.processes import Process
-from tests.support.serving import LiveServer
+from tests.support.serving import LiveServer, inherit_environment
 from tests.support.world import Caller, verbs
 
-COMMAND = [sys.executable, "-m", "restante_agent"]
 PROJECT = "demo"
 DEFAULT_ACTIONS = ("read", "claim", "publish")
 
@@ -48,30 +46,17 @@ class Account:
         return self.caller.signed_in("granted").token
 
     def environment(self, state: Path) -> dict[str, str]:
-        inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
-        return {
-            **inherited,
-            "RESTANTE_URL": self.url,
-            "RESTANTE_CLIENT_ID": self.client_id,
-            "RESTANTE_CLIENT_SECRET": self.client_secret,
-            "RESTANTE_STATE_DIR": str(state),
-        }
+        return inherit_environment() | client_variables(
+            self.url, self.client_id, self.client_secret, state
+        )
 
     def start(self, *arguments: str, state: Path, log: Path) -> Process:
-        return Process([*COMMAND, *arguments], log=log, env=self.environment(state))
+        return AgentCommand(self.environment(state)).start(*arguments, log=log)
 
     def run(
         self, *arguments: str, state: Path, stdin: str = ""
     ) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [*COMMAND, *arguments],
-            input=stdin,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=90,
-            env=self.environment(state),
-        )
+        return AgentCommand(self.environment(state)).run(*arguments, stdin=stdin)
 
 
 class SdkServer:

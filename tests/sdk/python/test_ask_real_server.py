@@ -29,7 +29,8 @@ from restante_agent import (
 from restante_agent.cli.main import main
 from restante_agent.errors import RecipientRefused
 from tests.sdk.python.agents import running
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
+from tests.sdk.python.command_line import COMMAND
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow

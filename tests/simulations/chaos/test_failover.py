@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,7 @@ from restante.storage.transaction import Database
 from tests.simulations.chaos.failover import Accepted, History, Replicated, replicated
 from tests.support.databases.replication import wait_until_caught_up
 from tests.support.deployment import Deployment
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import LiveServer, RestanteCommand, Serve
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="fails over to a real replica under load")
@@ -41,7 +41,7 @@ def assert_loss_is_reported(served: LiveServer, refusal: TestResponse) -> None:
 @pytest.mark.servers_only
 @pytest.mark.one_server("mariadb")
 def test_only_a_failover_that_loses_commits_needs_new_epochs(
-    servers: Replicated, serve: Callable[..., LiveServer], tmp_path: Path
+    servers: Replicated, serve: Serve, tmp_path: Path
 ) -> None:
     served = serve(servers.url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
     engine = make_engine(servers.url)

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,7 @@ from restante.storage.engine import make_engine
 from restante_server import migrate
 from tests.support.databases.schemas import write_next_release
 from tests.support.deployment import Deployment
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import RestanteCommand, Serve
 from tests.support.world import verbs
 
 pytestmark = pytest.mark.version_matrix(reason="runs this release on the next one's schema")
@@ -25,9 +24,7 @@ ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 
 
 @pytest.fixture
-def deployment(
-    empty_database_url: str, serve: Callable[..., LiveServer], tmp_path: Path
-) -> Deployment:
+def deployment(empty_database_url: str, serve: Serve, tmp_path: Path) -> Deployment:
     engine = make_engine(empty_database_url)
     migrate.upgrade(engine, write_next_release(tmp_path))
     engine.dispose()

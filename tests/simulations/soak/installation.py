@@ -26,6 +26,7 @@ from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.system import KillableServers, system
 from tests.restante.egress.servers import serving
 from tests.sdk.js.node_tests import environment
+from tests.sdk.python.command_line import client_variables
 from tests.support.factories import enroll_tenant
 from tests.support.http_client import bearer
 from tests.support.paths import ROOT
@@ -232,10 +233,7 @@ class Installation:
 
     def _start(self, name: str, caller: SoakCaller, *argv: str | Path) -> Process:
         variables = {
-            "RESTANTE_URL": self.url,
-            "RESTANTE_CLIENT_ID": caller.id,
-            "RESTANTE_CLIENT_SECRET": caller.secret,
-            "RESTANTE_STATE_DIR": str(self.folder / name),
+            **client_variables(self.url, caller.id, caller.secret, self.folder / name),
             "RESTANTE_OUTBOX_DATABASE_URL": f"sqlite:///{self.outbox}",
         }
         log = self.folder / f"{name}.log"

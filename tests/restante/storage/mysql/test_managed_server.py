@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -31,7 +31,7 @@ from tests.blueprints.support.a2a import answer
 from tests.support.databases import servers
 from tests.support.databases.proxy import database_proxy
 from tests.support.deployment import Deployment
-from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.serving import RestanteCommand, Serve
 from tests.support.world import open_world, verbs
 
 pytestmark = [pytest.mark.servers_only, pytest.mark.slow]
@@ -284,7 +284,7 @@ def test_pool_waits_for_its_own_connection_at_the_limit(managed: ManagedServer) 
 
 
 def test_server_fits_its_pools_into_the_connection_limit(
-    managed: ManagedServer, serve: Callable[..., LiveServer]
+    managed: ManagedServer, serve: Serve
 ) -> None:
     served = serve(managed.url(managed.create_user("WITH MAX_USER_CONNECTIONS 5")), workers=2)
     with open_database(f"{managed.server.url}mail") as database:

@@ -13,8 +13,9 @@ from uuid import uuid4
 
 import pytest
 
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.logins import InvitedMember, LoginMachine
-from tests.sdk.python.real_server import COMMAND, SdkServer
+from tests.sdk.python.real_server import SdkServer
 from tests.support.processes import Process
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -91,7 +92,7 @@ def machine(real_server: SdkServer, desktop: Desktop, tmp_path: Path) -> LoginMa
 
 
 def log_in(machine: LoginMachine, *options: str) -> str:
-    login = machine.start(*options)
+    login = machine.start_login(*options)
     member = InvitedMember(machine.server.served, machine.server.tenant, f"{uuid4()}@example.com")
     with closing(member.http):
         member.decide("/device/approve", machine.read_code(login))
@@ -115,7 +116,7 @@ def test_login_uses_an_unlocked_keychain_unless_told_not_to(
 
     assert "the system's keychain" in log_in(machine)
     assert count_entries_and_files() == (1, 0)
-    machine.variables["DBUS_SESSION_BUS_ADDRESS"] = ""  # as under cron or an MCP client
+    machine.environment["DBUS_SESSION_BUS_ADDRESS"] = ""  # as under cron or an MCP client
     assert machine.json("stats")["head"] == 0
 
     assert "may still be valid" not in log_in(machine, "--no-keychain")
@@ -133,7 +134,7 @@ def test_listener_waits_for_a_locked_or_absent_keychain(
         return listener
 
     log_in(machine)
-    machine.json("publish", '{"type": "n"}', "--to", machine.variables["RESTANTE_CLIENT_ID"])
+    machine.json("publish", '{"type": "n"}', "--to", machine.environment["RESTANTE_CLIENT_ID"])
     desktop.keychain.lock()
     assert machine.json("whoami")["key_location"] == "keychain"
     assert "Unlock the keychain" in machine.json("stats", code=6)["error"]["message"]

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from restante_agent.listener.environment import remove_secrets
-from tests.sdk.python.command_line import Cli, environment
+from tests.sdk.python.command_line import Cli
 from tests.sdk.python.fake_responses import AGENT, SECRET, problem
 from tests.support.processes import is_running
 from tests.support.waiting import wait_until
@@ -218,7 +218,7 @@ def test_listen_ends_a_hanging_command_by_default(cli: Cli) -> None:
         "runpy.run_module('restante_agent', run_name='__main__')"
     )
     argv = [sys.executable, "-c", fast_clock, "listen", "--exec=sleep 100000", "--until-empty"]
-    subprocess.run(argv, env=environment(cli.server, cli.state), timeout=60, check=True)
+    subprocess.run(argv, env=cli.environment, timeout=60, check=True)
     assert all("timed out after 1800 s" in row.last_error["message"] for row in rows)
 
 

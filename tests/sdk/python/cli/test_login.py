@@ -22,8 +22,9 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.listener.questions import ApprovalInbox
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.python.auth.fake_oauth_server import no_keychain
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.logins import InvitedMember, LoginMachine
-from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer, start_sdk_server
+from tests.sdk.python.real_server import PROJECT, SdkServer, start_sdk_server
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -48,7 +49,7 @@ def test_approved_login_works_for_all_commands_until_logout(
     server: SdkServer, machine: LoginMachine
 ) -> None:
     agent = server.agent().client_id
-    login = machine.start("--agent", agent)
+    login = machine.start_login("--agent", agent)
     InvitedMember(server.served, server.tenant, "ops@example.com").decide(
         "/device/approve", machine.read_code(login)
     )
@@ -101,7 +102,7 @@ def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
         keychain=no_keychain,
     )
     other.begin(StoredTokens("rstr_1", "agt_1"))
-    login = machine.start("--json", "--agent", "picked")
+    login = machine.start_login("--json", "--agent", "picked")
     InvitedMember(server.served, strict.tenant, "strict@example.com").decide(
         "/device/approve", machine.read_code(login)
     )
@@ -131,7 +132,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
         machine, agent = LoginMachine(server, tmp_path), server.agent().client_id
         with monkeypatch.context() as patch:
             patch.chdir(tmp_path)
-            login = machine.start("--url", nginx.url, "--agent", agent, "--ca-file", "ca.pem")
+            login = machine.start_login("--url", nginx.url, "--agent", agent, "--ca-file", "ca.pem")
         tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
         member = InvitedMember(server.served, server.tenant, "ops@example.com", verify=tls)
         stack.callback(member.http.close)
@@ -146,7 +147,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 def test_approval_creates_the_named_agent(server: SdkServer, machine: LoginMachine) -> None:
-    login = machine.start("--agent", "wanted")
+    login = machine.start_login("--agent", "wanted")
     InvitedMember(server.served, server.tenant, "third@example.com").decide(
         "/device/approve", machine.read_code(login), project=PROJECT
     )
@@ -163,7 +164,7 @@ def test_default_question_inbox_needs_a_login(server: SdkServer) -> None:
 
 
 def test_denied_login_exits_5_and_stores_nothing(server: SdkServer, machine: LoginMachine) -> None:
-    login = machine.start("--agent", server.agent().client_id, "--json")
+    login = machine.start_login("--agent", server.agent().client_id, "--json")
     InvitedMember(server.served, server.tenant, "second@example.com").decide(
         "/device/refuse", machine.read_code(login)
     )
@@ -173,7 +174,7 @@ def test_denied_login_exits_5_and_stores_nothing(server: SdkServer, machine: Log
 
 
 def test_sigint_exits_130_without_a_traceback(server: SdkServer, machine: LoginMachine) -> None:
-    login = machine.start("--agent", server.agent().client_id)
+    login = machine.start_login("--agent", server.agent().client_id)
     machine.read_code(login)
     login.signal(signal.SIGINT)
     assert machine.wait_for_exit(login) == 130
@@ -206,7 +207,7 @@ def test_running_listener_gets_events_of_a_newly_granted_project(
 ) -> None:
     with ExitStack() as stack:
         agent = server.agent().client_id
-        login = machine.start("--agent", agent)
+        login = machine.start_login("--agent", agent)
         admin = InvitedMember(server.served, server.tenant, "grants@example.com")
         admin.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0

@@ -16,9 +16,10 @@ from restante_agent import Publication
 from restante_agent.cli.main import main
 from restante_agent.interactive.sessions import find_codex_thread
 from restante_agent.interactive.wake import describe_events
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.fake_responses import AGENT, SECRET, problem
 from tests.sdk.python.fake_server import FakeServer
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer, start_sdk_server
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.processes import Process
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 

@@ -25,7 +25,8 @@ from restante_server.cli.proxy_check import check_proxy
 from restante_server.config import check_origin
 from tests.docs.pages import find_blocks
 from tests.sdk.js.node_tests import PACKAGE
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
+from tests.sdk.python.command_line import COMMAND
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import debian

@@ -23,11 +23,12 @@ from tests.end_to_end.acceptance.proxies import Nginx, replaced
 from tests.sdk.js.node_tests import with_package
 from tests.sdk.python.agents import ManualFetcher
 from tests.sdk.python.auth.fake_oauth_server import ECHO_TOKEN, Device, SharedLogin
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply
 from tests.sdk.python.fake_server import encoded, make_client
 from tests.sdk.python.outcomes import TOO_LARGE, publish_to_self, read_outcome
-from tests.sdk.python.real_server import COMMAND, PROJECT, SdkServer
+from tests.sdk.python.real_server import PROJECT, SdkServer
 from tests.support.clock import FakeClock
 from tests.support.ports import free_port
 from tests.support.processes import Process

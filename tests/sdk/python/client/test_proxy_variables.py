@@ -19,7 +19,8 @@ from restante_agent import Client, ConfigurationError
 from restante_agent._internal.urls import is_loopback
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.js.node_tests import with_package
-from tests.sdk.python.real_server import COMMAND, SdkServer
+from tests.sdk.python.command_line import COMMAND
+from tests.sdk.python.real_server import SdkServer
 from tests.support.ports import free_port
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable

@@ -322,7 +322,7 @@ def test_mcp_call_runs_only_after_approval(station: Workstation, questions: Ques
 
 def test_bare_option_asks_the_logins_member(station: Workstation, questions: Questions) -> None:
     machine = LoginMachine(questions.server, station.home)
-    login = machine.start("--agent", station.agent.client_id)
+    login = machine.start_login("--agent", station.agent.client_id)
     questions.person.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0
     station.call_tools(append("one"))

@@ -34,10 +34,11 @@ from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.blueprints.console.support.html import parse
 from tests.docs.pages import blocks
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.harness.approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
 from tests.sdk.python.logins import LoginMachine
-from tests.sdk.python.real_server import COMMAND, PROJECT, start_sdk_server
+from tests.sdk.python.real_server import PROJECT, start_sdk_server
 from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.ntfy import run_ntfy
@@ -177,7 +178,7 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
     station: Workstation, questions: Questions
 ) -> None:
     machine, person = LoginMachine(questions.server, station.home), questions.person
-    login = machine.start("--agent", station.agent.client_id)
+    login = machine.start_login("--agent", station.agent.client_id)
     person.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0
     listen(

@@ -16,7 +16,8 @@ import pytest
 
 from restante_agent import Client, Publication
 from restante_agent.types import Receipt
-from tests.sdk.python.real_server import COMMAND, PROJECT, Account, SdkServer
+from tests.sdk.python.command_line import COMMAND
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable

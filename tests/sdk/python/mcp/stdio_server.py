@@ -9,7 +9,7 @@ import subprocess
 from contextlib import suppress
 from typing import Any
 
-from tests.sdk.python.real_server import COMMAND
+from tests.sdk.python.command_line import COMMAND
 
 
 class StdioServer:

@@ -107,7 +107,7 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
 ) -> None:
     strict = SdkServer(real_server.served, require_signatures=True)
     machine, agent_id = LoginMachine(strict, tmp_path), strict.agent().client_id
-    login = machine.start("--agent", agent_id, *scope_options("read", "claim", "publish"))
+    login = machine.start_login("--agent", agent_id, *scope_options("read", "claim", "publish"))
     member = InvitedMember(strict.served, strict.tenant, "mcp@example.com")
     member.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0

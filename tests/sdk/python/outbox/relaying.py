@@ -108,12 +108,7 @@ class Recipient:
         return {"project": PROJECT, "recipients": [self.name], "payload": payload, **fields}
 
     def read_raw(self) -> bytes:
-        return httpx2.get(
-            f"{self.account.url}/api/v1/agents/me/inbox?limit=1000",
-            headers={"authorization": f"Bearer {self.account.fetch_token()}"},
-            timeout=60,
-            trust_env=False,  # SSL_CERT_FILE would be loaded for each request.
-        ).content
+        return self.account.caller.signed_in().get("A/inbox?limit=1000").data
 
     def read_labels(self) -> list[Any]:
         return [event["payload"]["label"] for event in json.loads(self.read_raw())["events"]]

@@ -28,8 +28,9 @@ from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.sdk.js.node_tests import run_node
 from tests.sdk.python.callbacks.requests import Post, deliver, post_to_asgi, post_to_flask
+from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.outcomes import INVALID, TOO_LARGE, publish_to_self, read_outcome
-from tests.sdk.python.real_server import COMMAND, SdkServer
+from tests.sdk.python.real_server import SdkServer
 from tests.support.waiting import wait_until
 
 OVER_PAYLOAD_LIMIT, OVER_BODY_LIMIT = 270_000, 20_000_000
