@@ -7,67 +7,35 @@ import json
 import os
 import signal
 import socket
-from base64 import b64encode
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support.databases.per_worker import create_empty
-from tests.support.serving import LiveServer, RestanteCommand, Serve
+from tests.support.factories import enroll_tenant
+from tests.support.http_client import bearer
+from tests.support.serving import LiveServer, Serve
 from tests.support.waiting import wait_until
 from tests.support.workers import find_client_ports
+from tests.support.world import Caller
 
 pytestmark = pytest.mark.slow
 
 
-class Client:
-    """Calls a served agent's API."""
-
-    def __init__(self, url: str, agent: dict[str, Any]) -> None:
-        self.netloc = urlsplit(url).netloc
-        self.agent_id = agent["agent_id"]
-        self.token = ""
-        form = "grant_type=client_credentials"
-        basic = http.client.HTTPConnection(self.netloc, timeout=30)
-        secret = b64encode(f"{agent['client_id']}:{agent['client_secret']}".encode()).decode()
-        basic.request(
-            "POST",
-            "/oauth/token",
-            form,
-            {
-                "Authorization": f"Basic {secret}",
-                "Content-Type": "application/x-www-form-urlencoded",
-            },
-        )
-        self.token = json.loads(basic.getresponse().read())["access_token"]
-
-    def post(self, path: str, body: Any, **headers: str) -> tuple[int, dict[str, Any]]:
-        """Return the status and JSON body. An iterator body is sent in chunks."""
-        connection = http.client.HTTPConnection(self.netloc, timeout=60)
-        fields = {
-            "Authorization": f"Bearer {self.token}",
-            "Content-Type": "application/json",
-            **headers,
-        }
-        connection.request("POST", f"/api/v1/agents/{self.agent_id}{path}", body, fields)
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read())
+def claim_raw(server: LiveServer, agent: Caller, body: Any, **headers: str) -> tuple[int, Any]:
+    """Return the status and JSON of a claim. An iterator body is sent in chunks."""
+    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=60)
+    fields = {**bearer(agent.token), "Content-Type": "application/json", **headers}
+    connection.request("POST", agent.address("A/inbox/claim"), body, fields)
+    response = connection.getresponse()
+    return response.status, json.loads(response.read())
 
 
 @pytest.fixture
-def served(serve: Serve, worker_folder: Path, worker_name: str) -> tuple[LiveServer, Client]:
-    url = create_empty("sqlite", f"http_{worker_name}", worker_folder)
-    command = RestanteCommand(url)
-    command.upgrade()
-    tenant = command.create_tenant("acme")
-    command.create_project(tenant, "main")
-    agent = command.create_agent(tenant, "alice", grants=("agent:main:read", "agent:main:claim"))
-    one = serve(url)
-    return one, Client(one.url, agent)
+def server(serve: Serve, migrated_on: Callable[[str], str]) -> LiveServer:
+    return serve(migrated_on("sqlite"))
 
 
 UNREADABLE = [
@@ -88,9 +56,9 @@ UNREADABLE = [
 ]
 
 
-def test_malformed_http_returns_a_problem_response(served: tuple[LiveServer, Client]) -> None:
+def test_malformed_http_returns_a_problem_response(server: LiveServer) -> None:
     for sent, status, slug in UNREADABLE:
-        with socket.create_connection(("127.0.0.1", served[0].port), timeout=30) as wire:
+        with socket.create_connection(("127.0.0.1", server.port), timeout=30) as wire:
             wire.sendall(sent)
             response = http.client.HTTPResponse(wire)
             response.begin()
@@ -107,31 +75,30 @@ def test_malformed_http_returns_a_problem_response(served: tuple[LiveServer, Cli
                 assert wire.recv(1) == b""  # it has hung up
 
 
-def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(
-    served: tuple[LiveServer, Client],
-) -> None:
-    server, client = served
-    status, response = client.post("/inbox/claim", iter([b'{"lim', b'it":1}']))
+def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(server: LiveServer) -> None:
+    alice = enroll_tenant(server.database, "main").agent("agent:main:claim")
+    agent = Caller(server.client, alice.public_id, alice.client_secret).signed_in()
+    status, response = claim_raw(server, agent, iter([b'{"lim', b'it":1}']))
     assert (status, response["events"]) == (200, [])
 
-    wrong = client.post("/inbox/claim", b"ZZ\r\n{}\r\n", **{"Transfer-Encoding": "chunked"})
+    wrong = claim_raw(server, agent, b"ZZ\r\n{}\r\n", **{"Transfer-Encoding": "chunked"})
     assert (wrong[0], wrong[1]["type"]) == (400, "/problems/malformed-json")
 
     megabyte = b" " * (1024 * 1024)
-    status, response = client.post("/inbox/claim", iter([megabyte] * 9))
+    status, response = claim_raw(server, agent, iter([megabyte] * 9))
     assert (status, response["type"]) == (413, "/problems/payload-too-large")
-    status, response = client.post("/inbox/claim", b"", **{"Content-Length": str(9 * 1024 * 1024)})
+    status, response = claim_raw(server, agent, b"", **{"Content-Length": str(9 * 1024 * 1024)})
     assert (status, response["type"]) == (413, "/problems/payload-too-large")
 
     with ThreadPoolExecutor(1) as pool:
-        held = pool.submit(client.post, "/inbox/claim", b'{"wait_seconds":30}')
-        wait_until(lambda: is_listening(server), "the call is held")
+        held = pool.submit(claim_raw, server, agent, b'{"wait_seconds":30}')
+        wait_until(lambda: has_connection(server), "the call is held")
         os.kill(server.process.pid, signal.SIGTERM)
         status, response = held.result(timeout=30)
     assert (status, response["events"]) == (200, [])
 
 
-def is_listening(server: LiveServer) -> bool:
+def has_connection(server: LiveServer) -> bool:
     """Return whether the worker has accepted a connection."""
     (worker,) = server.worker_pids()
     return bool(find_client_ports(server, worker))

@@ -6,25 +6,21 @@ import contextlib
 import http.client
 import re
 import socket
-from pathlib import Path
+from collections.abc import Callable
 from urllib.parse import urlencode, urlsplit
 
 import pytest
 
-from tests.support.databases.per_worker import create_empty
-from tests.support.serving import LiveServer, RestanteCommand, Serve
+from tests.support.factories import enroll_tenant
+from tests.support.serving import LiveServer, Serve
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def served(serve: Serve, worker_folder: Path, worker_name: str) -> LiveServer:
-    url = create_empty("sqlite", f"console_{worker_name}", worker_folder)
-    command = RestanteCommand(url)
-    command.upgrade()
-    command.create_tenant("acme")
+def served(serve: Serve, migrated_on: Callable[[str], str]) -> LiveServer:
     # Simulate a production misconfiguration.
-    return serve(url, settings={"FLASK_DEBUG": "1"})
+    return serve(migrated_on("sqlite"), settings={"FLASK_DEBUG": "1"})
 
 
 CLOSED = 0
@@ -57,8 +53,9 @@ def send_request(
 
 def test_sign_in_and_device_page_work_on_a_real_server(served: LiveServer) -> None:
     command = served.command
-    command.create_project("acme", "main")
-    agent = command.create_agent("acme", "dock", grants=("agent:main:read",))
+    agent = enroll_tenant(served.database, "main", name="acme").agent(
+        "agent:main:read", name="dock"
+    )
     link = command.json(
         "member",
         "invite",
@@ -70,7 +67,7 @@ def test_sign_in_and_device_page_work_on_a_real_server(served: LiveServer) -> No
         "tenant_admin",
     )["url"]
     started, _ = send_request(
-        served, "POST", "/oauth/device_authorization", urlencode({"client_id": agent["client_id"]})
+        served, "POST", "/oauth/device_authorization", urlencode({"client_id": agent.public_id})
     )
     assert started.status == 200
     path = urlsplit(link).path

@@ -63,7 +63,7 @@ def test_cookie_flags_on_loopback(world: World) -> None:
         assert "domain" not in header.lower()
 
 
-class TestOnHttps:
+class TestCookiesOnHttps:
     """The same server under the address that it has in production."""
 
     @pytest.fixture
