@@ -18,7 +18,7 @@ from restante.operations import epochs
 from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.mysql.lost_commits import LostCommitDetector
 from tests.blueprints.support import hot_requests
-from tests.blueprints.support.hot_requests import PreparedRequest, Workload, finish
+from tests.blueprints.support.hot_requests import AgentWorkload, PreparedRequest, finish
 from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.paths import ROOT
@@ -31,7 +31,7 @@ WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
 LONG_POLL = "Long poll, after an event arrives"
-CALLS: dict[str, Callable[[Workload], PreparedRequest]] = {
+CALLS: dict[str, Callable[[AgentWorkload], PreparedRequest]] = {
     "Publish": hot_requests.publish,
     "Publish with an `Idempotency-Key` header": hot_requests.publish_with_key,
     "Claim": hot_requests.claim,
@@ -84,12 +84,12 @@ def settings() -> dict[str, object]:
 
 
 @pytest.fixture
-def workload(world: World, database: TestDatabase) -> Workload:
+def workload(world: World, database: TestDatabase) -> AgentWorkload:
     state = world.state
     state.database.run(epochs.current)
     state.database.detect_lost_commits(LostCommitDetector())  # As in every server process.
     state.presence_cache._clock = FakeClock()  # Its entries must not expire.
-    return Workload(world)
+    return AgentWorkload(world)
 
 
 @pytest.fixture
@@ -123,7 +123,7 @@ def _documented_costs() -> dict[str, tuple[int, int]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_request_cost_matches_the_documentation(
-    workload: Workload, counter: QueryCounter, name: str
+    workload: AgentWorkload, counter: QueryCounter, name: str
 ) -> None:
     for _ in range(WARMUP_REQUESTS):
         finish(CALLS[name](workload)())
@@ -134,7 +134,7 @@ def test_request_cost_matches_the_documentation(
 
 
 def test_long_poll_cost_matches_the_documentation(
-    workload: Workload, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
+    workload: AgentWorkload, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Count only the work after the notification, by subtracting the cost of an empty read."""
     waits, wait = threading.Event(), Subscription.wait

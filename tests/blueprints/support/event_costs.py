@@ -32,7 +32,7 @@ from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.runtime import make_maintenance_jobs, make_process_jobs
-from tests.blueprints.support.hot_requests import SETTINGS, Workload, build_acks, finish
+from tests.blueprints.support.hot_requests import SETTINGS, AgentWorkload, build_acks, finish
 from tests.support.databases.statements import collect_statements
 from tests.support.paths import ROOT
 from tests.support.world import World, open_world
@@ -96,7 +96,7 @@ class _CostMeter:
         # The passes of "stats" differ from each other, whatever the traffic.
         self._jobs = JobGroup([job for job in jobs if job.name != "stats"])
         world.tenant("acme", "main")
-        self._workload = Workload(world)
+        self._workload = AgentWorkload(world)
 
     def measure_requests(self, size: int) -> dict[str, Work]:
         publish = self._measure(lambda: self._workload.publish(size))

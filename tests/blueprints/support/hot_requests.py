@@ -31,7 +31,7 @@ LEASE_SECONDS = 600
 ONE = {"limit": 1, "lease_seconds": LEASE_SECONDS}
 
 
-class Workload:
+class AgentWorkload:
     """A producer, an agent with a signing key, and the agent's peer."""
 
     def __init__(self, world: World) -> None:
@@ -68,43 +68,43 @@ def _build_event(recipient: Caller) -> dict[str, Any]:
     return publication(recipient, payload=PAYLOAD)
 
 
-def publish(workload: Workload) -> PreparedRequest:
+def publish(workload: AgentWorkload) -> PreparedRequest:
     return partial(workload.producer.post, "events", _build_event(workload.agent))
 
 
-def publish_with_key(workload: Workload) -> PreparedRequest:
+def publish_with_key(workload: AgentWorkload) -> PreparedRequest:
     headers = {"Idempotency-Key": secrets.token_hex(16)}
     return partial(workload.producer.post, "events", _build_event(workload.agent), headers=headers)
 
 
-def claim(workload: Workload) -> PreparedRequest:
+def claim(workload: AgentWorkload) -> PreparedRequest:
     workload.publish()
     return partial(workload.agent.post, "A/inbox/claim", ONE)
 
 
-def empty_claim(workload: Workload) -> PreparedRequest:
+def empty_claim(workload: AgentWorkload) -> PreparedRequest:
     workload.claim()
     return partial(workload.agent.post, "A/inbox/claim", ONE)
 
 
-def settle(workload: Workload) -> PreparedRequest:
+def settle(workload: AgentWorkload) -> PreparedRequest:
     workload.publish()
     return partial(workload.agent.post, "A/inbox/settle", {"ack": workload.claim()})
 
 
-def settle_and_claim(workload: Workload) -> PreparedRequest:
+def settle_and_claim(workload: AgentWorkload) -> PreparedRequest:
     workload.publish()
     held = workload.claim()
     workload.publish()
     return partial(workload.agent.post, "A/inbox/claim", {**ONE, "ack": held})
 
 
-def ack(workload: Workload) -> PreparedRequest:
+def ack(workload: AgentWorkload) -> PreparedRequest:
     workload.publish()
     return partial(try_settle, workload.agent, workload.claim()[-1], "ack")
 
 
-def turn(workload: Workload) -> PreparedRequest:
+def turn(workload: AgentWorkload) -> PreparedRequest:
     """Prepare a turn with an ack, a memory write and a publish."""
     workload.publish()
     body = {
@@ -116,14 +116,14 @@ def turn(workload: Workload) -> PreparedRequest:
     return partial(workload.agent.post, "A/inbox/turn", body, headers=headers)
 
 
-def read(workload: Workload) -> PreparedRequest:
+def read(workload: AgentWorkload) -> PreparedRequest:
     """Prepare the request for a full page."""
     read_page = partial(workload.agent.get, f"A/inbox?limit={PAGE}")
     workload.publish(PAGE - len(finish(read_page())["events"]))
     return read_page
 
 
-def state(workload: Workload) -> PreparedRequest:
+def state(workload: AgentWorkload) -> PreparedRequest:
     """Fill the agent's memory, and prepare the request for its state."""
     if not finish(workload.agent.get("A/memory"))["entries"]:
         for number in range(KEYS):
@@ -131,14 +131,14 @@ def state(workload: Workload) -> PreparedRequest:
     return partial(workload.agent.get, "A/state")
 
 
-def token(workload: Workload) -> PreparedRequest:
+def token(workload: AgentWorkload) -> PreparedRequest:
     return workload.agent.request_token
 
 
-def subscribe(workload: Workload) -> PreparedRequest:
+def subscribe(workload: AgentWorkload) -> PreparedRequest:
     return partial(workload.agent.get, "A/subscribe")
 
 
-def signed_claim(workload: Workload) -> PreparedRequest:
+def signed_claim(workload: AgentWorkload) -> PreparedRequest:
     workload.publish()
     return partial(workload.post_signed, "A/inbox/claim", ONE)

@@ -34,7 +34,7 @@ REFUSES = pymysql.OperationalError(2003, "no such host")
 CLOSED = pymysql.OperationalError(2013, "lost")
 
 
-class FakeConnection:
+class OneRowConnection:
     """Answers every statement with one row, or fails."""
 
     def __init__(self, row: Any) -> None:
@@ -67,22 +67,22 @@ class Servers:
     def __init__(self, **rows: Any) -> None:
         self.rows = rows
         self.asked: list[str] = []
-        self.made: list[FakeConnection] = []
+        self.made: list[OneRowConnection] = []
 
-    def connect(self, *, host: str, port: int, user: str, read_timeout: int) -> FakeConnection:
+    def connect(self, *, host: str, port: int, user: str, read_timeout: int) -> OneRowConnection:
         assert (host, port) in HOSTS
         assert user == "mail"
         if read_timeout == PROBE_TIMEOUT_SECONDS:
             self.asked.append(host)
         if self.rows[host] is REFUSES:
             raise REFUSES
-        self.made.append(FakeConnection(self.rows[host]))
+        self.made.append(OneRowConnection(self.rows[host]))
         self.made[-1].read_timeout = read_timeout
         return self.made[-1]
 
-    def through(self, members: PrimaryLocator) -> FakeConnection:
+    def through(self, members: PrimaryLocator) -> OneRowConnection:
         told = {"host": "x", "port": 0, "user": "mail", "read_timeout": 30}
-        found: FakeConnection = members.connect(self, told)
+        found: OneRowConnection = members.connect(self, told)
         assert found.read_timeout == 30
         return found
 
@@ -152,7 +152,7 @@ def test_a_connection_is_given_up_where_its_member_leads_no_more(
     code: int, now: Any, left: object
 ) -> None:
     read_only = now if isinstance(now, Exception) else (now,)
-    held = SimpleNamespace(dbapi_connection=FakeConnection(read_only))
+    held = SimpleNamespace(dbapi_connection=OneRowConnection(read_only))
     context = SimpleNamespace(
         original_exception=pymysql.OperationalError(code, "…"),
         connection=SimpleNamespace(connection=held),
