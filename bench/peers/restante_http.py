@@ -53,15 +53,14 @@ class RestantePeer(Peer):
             patch("time.time_ns", lambda: past_ns),
             patch("restante.ids._generator._last", 0),  # Otherwise ids never go back in time.
         ):
-            for first, *others in generate_batches(count, 1_000):
-                batch = Publication(
-                    recipients=(agent.raw_id,),
-                    project=PROJECT,
-                    type="bench",
-                    payload=first,
-                    extra_payloads=tuple(others),
-                )
-                past.run(partial(publish, producer=producer, publications=[batch]))
+            for payloads in generate_batches(count, 1_000):
+                batch = [
+                    Publication(
+                        recipients=(agent.raw_id,), project=PROJECT, type="bench", payload=payload
+                    )
+                    for payload in payloads
+                ]
+                past.run(partial(publish, producer=producer, publications=batch))
         newest = select(func.max(InboxEvent.available_at)).filter_by(recipient_id=agent.raw_id)
         age = self.app.database.run(lambda session: database_now(session) - session.scalar(newest))
         if age < BACKLOG_AGE:

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Annotated, Any, ClassVar
 
-from pydantic import BeforeValidator, Field, WrapValidator, model_validator
+from pydantic import BeforeValidator, Field, model_validator
 from sqlalchemy.orm import Session
 
 from blueprints.agents import settle
@@ -112,7 +112,6 @@ class TurnRequest(RequestModel):
         Annotated[
             list[producer_schemas.AddressedPublication],
             Field(max_length=producer_schemas.MAX_EVENTS),
-            WrapValidator(producer_schemas.validate_distinct_envelopes),
         ]
         | None
     ) = Field(default=None, description="The events to publish.")
@@ -122,7 +121,7 @@ class TurnRequest(RequestModel):
         settle.validate_settlements(self, *_SETTLING_PARTS)
         size = sum(len(part or ()) for part in (self.ack, self.reject, self.memory))
         size += sum(ITEMS_PER_ASK if item.ask else 1 for item in self.release or ())
-        size += sum(len(m.recipients) * (1 + len(m.payload.siblings)) for m in self.publish or ())
+        size += sum(len(message.recipients) for message in self.publish or ())
         if size > MAX_ITEMS:
             raise ValidationFailed.at("", f"The turn has {size:,} items. Split it. {_SIZE_RULE}")
         return self

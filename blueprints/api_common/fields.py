@@ -108,7 +108,7 @@ class RawValue(RawJson):
 
     @staticmethod
     def _validate(value: Any) -> RawJson:
-        return value if type(value) is RawJson else RawJson(b"null", None, [])
+        return value if type(value) is RawJson else RawJson(b"null", None)
 
 
 class RawObject(RawValue):

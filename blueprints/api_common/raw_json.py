@@ -54,19 +54,10 @@ class InvalidJsonObject(Exception):
 
 
 class RawJson(NamedTuple):
-    """A JSON value, both as the bytes that were received and parsed.
-
-    If the following objects in an array are byte for byte the same as this value's object except
-    for this field, `siblings` holds their values. A batch can then validate the envelope only once.
-    """
+    """A JSON value, both as the bytes that were received and parsed."""
 
     text: bytes
     value: Any
-    siblings: list[RawJson]
-
-
-ItemTemplate = tuple[bytes, str, bytes, RawJson]
-"""An array item split around its raw field: (prefix, field name, suffix, first value)."""
 
 
 def read_object(
@@ -226,13 +217,12 @@ def _count_keys(value: Any, depth: int) -> int:
 class _Scanner:
     """A single scan of a text that orjson has accepted. It wraps raw fields in `RawJson`."""
 
-    __slots__ = ("ends", "found", "raw", "text")
+    __slots__ = ("ends", "raw", "text")
 
     def __init__(self, text: bytes, raw: frozenset[str], ends: dict[int, int]) -> None:
         self.text = text
         self.ends = ends  # The end offset of each value that `_outline` skipped, by start offset.
         self.raw = raw
-        self.found: list[tuple[str, int, int]] = []  # The (name, start, end) of raw fields.
 
     def scan_object(self, offset: int, value: dict[str, Any], depth: int) -> int:
         """Scan an object from just after its `{`, and return the offset after its `}`."""
@@ -250,8 +240,7 @@ class _Scanner:
                 start = field.start(2) if scalar is not None else offset
                 offset = offset if scalar is not None else self.skip(offset)
                 if value[name] is not None:  # As for any field, null means absent.
-                    value[name] = RawJson(text[start:offset], value[name], [])
-                    self.found.append((name, start, offset))
+                    value[name] = RawJson(text[start:offset], value[name])
             elif scalar is None:
                 offset = self.scan_container(offset, value[name], depth)
         if len(names) > len(value):
@@ -265,46 +254,15 @@ class _Scanner:
     def scan_array(self, offset: int, value: list[Any], depth: int) -> int:
         """Scan an array from just after its `[`, and return the offset after its `]`."""
         text = self.text
-        template: ItemTemplate | None = None
         for item in value:
             offset = _SPACE.match(text, offset).end()
-            if template is not None and (item_end := self.match_template(template, offset, item)):
-                offset = item_end
-            elif type(item) in (dict, list):
+            if type(item) in (dict, list):
                 pace()
-                start, found = offset, len(self.found)
                 offset = self.scan_container(offset, item, depth)
-                template = self.build_template(start, offset, item, self.found[found:])
             else:
                 offset = _SCALAR.match(text, offset).end()
-                template = None  # `RawJson.siblings` lists only consecutive items.
         end: int = _END_OF_ARRAY.match(text, offset).end()
         return end
-
-    def build_template(
-        self, offset: int, end: int, item: Any, found: list[tuple[str, int, int]]
-    ) -> ItemTemplate | None:
-        """Return a template for the following items, if this is an object with exactly one raw field."""
-        if len(found) != 1 or type(item) is not dict or type(item.get(found[0][0])) is not RawJson:
-            return None
-        name, start, stop = found[0]
-        return self.text[offset:start], name, self.text[stop:end], item[name]
-
-    def match_template(self, template: ItemTemplate, offset: int, item: Any) -> int:
-        """Return the offset after an item that matches the template, or 0 if it does not match.
-
-        The bytes around the raw field were scanned with the first item, so they are only compared.
-        """
-        text, (prefix, name, suffix, first) = self.text, template
-        start = offset + len(prefix)
-        if not text.startswith(prefix, offset) or text[start] != _OBJECT:
-            return 0
-        stop = self.skip(start)
-        if not text.startswith(suffix, stop):
-            return 0
-        item[name] = RawJson(text[start:stop], item[name], [])
-        first.siblings.append(item[name])
-        return stop + len(suffix)
 
     def scan_container(self, offset: int, value: Any, depth: int) -> int:
         """Scan the array or object that starts at `offset`, and return the offset after it."""

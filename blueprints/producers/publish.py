@@ -194,11 +194,10 @@ def handle_publish(
 
 
 def _estimate_size(message: AgentPublication) -> int:
-    """Return a message's size in a group commit: its events, and the copies of its payloads."""
-    payloads, copies = (message.payload, *message.payload.siblings), len(message.named_recipients())
-    if copies <= 1:  # `grouped` counts the request's own bytes.
-        return len(payloads)
-    return sum(copies + (copies - 1) * len(raw.text) // BYTES_PER_EVENT for raw in payloads)
+    """Return a message's size in a group commit: its events, and the copies of its payload."""
+    copies = len(message.named_recipients()) or 1
+    # `grouped` counts the request's own bytes.
+    return copies + (copies - 1) * len(message.payload.text) // BYTES_PER_EVENT
 
 
 @grouped

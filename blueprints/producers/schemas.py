@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
-from itertools import accumulate, chain
 from typing import Annotated, Any, Literal, TypeVar
 
 from pydantic import (
     Field,
     RootModel,
-    ValidationError,
-    ValidatorFunctionWrapHandler,
-    WrapValidator,
     model_validator,
 )
 from pydantic_core import PydanticCustomError
@@ -49,7 +44,7 @@ CausationId = Annotated[
 
 
 def _check_size(
-    payloads: Sequence[Sequence[RawJson]],
+    payloads: Sequence[RawJson],
     recipient_lists: Sequence[Sequence[str]],
     max_payload_bytes: int,
     *,
@@ -58,7 +53,7 @@ def _check_size(
     """Check the size of each payload, and the total events and bytes of a request.
 
     Args:
-        payloads: The payloads of each message.
+        payloads: The payload of each message.
         recipient_lists: The recipients of each message, in the same order.
         max_payload_bytes: The limit for one payload.
         is_batch: Whether the body has an `events` list. This determines the error's pointer.
@@ -67,19 +62,20 @@ def _check_size(
         PayloadTooLarge: One payload, or the total, has too many bytes.
         ValidationFailed: The request would create too many events.
     """
-    for index, payload in enumerate(chain.from_iterable(payloads)):
+    for index, payload in enumerate(payloads):
         if len(payload.text) > max_payload_bytes:
             pointer = f"/events/{index}/payload" if is_batch else "/payload"
             raise PayloadTooLarge.for_payload(len(payload.text), max_payload_bytes, pointer)
-    groups = list(zip(recipient_lists, payloads, strict=True))
-    count = sum(len(names) * len(group) for names, group in groups)
+    count = sum(map(len, recipient_lists))
     if count > MAX_EVENTS:
         raise ValidationFailed.at(
             "",
             f"The request would create {count} events, and the limit is {MAX_EVENTS}. Split it "
             "into smaller requests.",
         )
-    total_bytes = sum(len(names) * len(raw.text) for names, group in groups for raw in group)
+    total_bytes = sum(
+        len(names) * len(raw.text) for names, raw in zip(recipient_lists, payloads, strict=True)
+    )
     if total_bytes > MAX_TOTAL_BYTES:
         raise PayloadTooLarge(
             f"The payloads total {total_bytes} bytes, counted once per recipient, and the limit "
@@ -203,35 +199,8 @@ class AddressedPublication(AgentPublication):
         return self.recipients
 
 
-def validate_distinct_envelopes(items: Any, validate: ValidatorFunctionWrapHandler) -> Any:
-    """Validate only the first of consecutive messages that differ only in their payloads.
-
-    The first message then represents the others, through its payload's `siblings`. If validation
-    fails, every message is validated, so that each gets its own field errors.
-    """
-    if type(items) is not list or len(items) > MAX_EVENTS:
-        return validate(items)
-    representatives, index = [], 0
-    while index < len(items):
-        representatives.append(items[index])
-        index += 1 + _count_siblings(items[index])
-    try:
-        return validate(representatives)
-    except ValidationError:
-        if len(representatives) == len(items):
-            raise
-        return validate(items)
-
-
-def _count_siblings(item: Any) -> int:
-    payload = item.get("payload") if type(item) is dict else None
-    return len(payload.siblings) if type(payload) is RawJson else 0
-
-
 T = TypeVar("T")
-Batch = Annotated[
-    list[T], Field(min_length=1, max_length=MAX_EVENTS), WrapValidator(validate_distinct_envelopes)
-]
+Batch = Annotated[list[T], Field(min_length=1, max_length=MAX_EVENTS)]
 
 
 class AgentPublicationBatch(fields.RequestModel):
@@ -275,13 +244,11 @@ def list_messages(body: PublishBody | PublishToAgentBody) -> Sequence[AgentPubli
 
 def precheck_types(messages: Sequence[AgentPublication]) -> bool:
     """Return whether no payload has a reserved type, so that the transaction need not parse them."""
-    for raw in [raw for each in messages for raw in (each.payload, *each.payload.siblings)]:
-        if may_have_server_type(raw.text):
+    for message in messages:
+        if may_have_server_type(text := message.payload.text):
             pace()
             # A payload over the limit may be invalid JSON.
-            if len(raw.text) > app_state().settings.payload_limit_bytes or find_server_type(
-                raw.text
-            ):
+            if len(text) > app_state().settings.payload_limit_bytes or find_server_type(text):
                 return False
     return True
 
@@ -308,35 +275,28 @@ def build_publications(
         [path_agent_id] if path_agent_id is not None else message.named_recipients()
         for message in messages
     ]
-    payloads = [(message.payload, *message.payload.siblings) for message in messages]
-    start_indexes = list(accumulate(map(len, payloads[:-1]), initial=0))
+    payloads = [message.payload for message in messages]
     _check_size(payloads, recipient_lists, settings.payload_limit_bytes, is_batch=is_batch)
     publications: list[Publication] = []
-    for message, names, group, start in zip(
-        messages, recipient_lists, payloads, start_indexes, strict=True
-    ):
+    for index, (message, names) in enumerate(zip(messages, recipient_lists, strict=True)):
+        pointer = f"/events/{index}" if is_batch else ""
         recipients = tuple([agent_ids[text] for text in names])
         if len(set(recipients)) < len(recipients):
             raise ValidationFailed.at(
-                f"/events/{start}/recipients" if is_batch else "/recipients",
+                f"{pointer}/recipients",
                 "The list contains the same agent twice. List each recipient once.",
             )
         project = resolve_project(message.project)
         publication = _build_publication(
-            message, recipients, agent_ids, project=project, traceparent=traceparent
+            message,
+            recipients,
+            agent_ids,
+            project=project,
+            event_type=message.type or _read_payload_type(message.payload, pointer),
+            traceparent=traceparent,
         )
-        publication.payload_types_checked = types_checked
-        if message.type is not None and message.idempotency_key is None:
-            publication.extra_payloads = tuple([raw.text for raw in group[1:]])
-            publications.append(publication)
-            continue
-        # These need one publication per payload: each has its own type, or must be rejected for
-        # repeating the idempotency key.
-        for index, raw in enumerate(group, start):
-            pointer = f"/events/{index}" if is_batch else ""
-            publications.append(
-                replace(publication, payload=raw.text, type=_resolve_type(message, raw, pointer))
-            )
+        publication.payload_type_checked = types_checked
+        publications.append(publication)
     return publications
 
 
@@ -348,8 +308,8 @@ def list_addresses(messages: Sequence[AgentPublication], path_agent_id: str | No
     return {text for text in addresses if text is not None}
 
 
-def _resolve_type(message: AgentPublication, payload: RawJson, pointer: str) -> str:
-    event_type = message.type or payload.value.get("type")
+def _read_payload_type(payload: RawJson, pointer: str) -> str:
+    event_type = payload.value.get("type")
     if type(event_type) is not str or not 1 <= len(event_type) <= 128:
         raise ValidationFailed.at(
             f"{pointer}/type",
@@ -366,6 +326,7 @@ def _build_publication(
     agent_ids: Mapping[str, bytes],
     *,
     project: str,
+    event_type: str,
     traceparent: str | None,
 ) -> Publication:
     corrects = None if message.corrects is None else decode_id(Prefix.EVENT, message.corrects)
@@ -373,7 +334,7 @@ def _build_publication(
     return Publication(
         recipients=recipients,
         project=project,
-        type=message.type or "",
+        type=event_type,
         payload=message.payload.text,
         title=message.title,
         priority=message.priority,

@@ -19,7 +19,7 @@ from restante import errors as engine_errors
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.delays import delay_error
-from restante.inbox.events.publication import Publication, Published, enumerate_publications
+from restante.inbox.events.publication import Publication, Published
 from restante.inbox.leasing import settle
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.report_locks import lock_inboxes_first
@@ -159,12 +159,11 @@ def _recipient_errors(
         check_recipients(session, agent, publications)
     except engine_errors.RecipientRefused as error:
         unknown = set(error.members["recipients"])
-        for first, publication in enumerate_publications(publications):
+        for index, publication in enumerate(publications):
             named = {*publication.recipients, publication.reply_to} - {None}
             wrong = unknown & {encode_id(Prefix.AGENT, raw) for raw in named if raw is not None}
             if wrong:
-                for index in range(first, first + 1 + len(publication.extra_payloads)):
-                    yield "publish", index, engine_errors.RecipientRefused(recipients=sorted(wrong))
+                yield "publish", index, engine_errors.RecipientRefused(recipients=sorted(wrong))
 
 
 _PARTS = ("ack", "release", "reject", "memory", "publish")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from datetime import datetime, timedelta
 from typing import Any
@@ -28,15 +28,13 @@ class Publication:
 
     Attributes:
         payload: The text of a JSON object. It is stored byte for byte.
-        title: One line for people. `restante.inbox.events.titles.make_title` builds one from any text.
+        title: One line for people. `titles.make_title` builds one from any text.
         backoff: The base and the maximum retry delay, in seconds.
         supersedes_key: Cancels this producer's earlier events with the same key, unless they are
             claimed or quarantined.
         report: The statuses for which the producer wants a delivery report.
-        extra_payloads: The payloads of further messages that share all other fields. They cannot be
-            combined with `idempotency_key`.
         occurrence: For the server's own use. The id of a schedule, and the time of its occurrence.
-        payload_types_checked: For the server's own use. No payload has a reserved `type`.
+        payload_type_checked: For the server's own use. The payload has no reserved `type`.
         loop_message: For the server's own use. Why the events start in quarantine, as a loop.
         facts: For the server's own use. An event repeats those with the same `supersedes_key` and facts.
     """
@@ -62,16 +60,10 @@ class Publication:
     supersedes_key: str | None = None
     report: frozenset[str] = frozenset()
     traceparent: str | None = None
-    extra_payloads: tuple[bytes, ...] = ()
     occurrence: tuple[bytes, datetime] | None = None
-    payload_types_checked: bool = False
+    payload_type_checked: bool = False
     loop_message: str | None = None
     facts: str | None = None
-
-    @property
-    def payloads(self) -> tuple[bytes, ...]:
-        """The payloads of all its messages."""
-        return (self.payload, *self.extra_payloads)
 
     def resolve_times(self, now: datetime, pointer: str) -> tuple[datetime, datetime | None]:
         """Return the event's `available_at` and `expires_at`.
@@ -179,8 +171,8 @@ class Publication:
 
 # A key is stored per recipient. A retry has a new trace, and may run while another event is handled.
 _UNHASHED_FIELDS = frozenset(
-    {"recipients", "idempotency_key", "traceparent", "causation_id", "extra_payloads"}
-) | {"payload_types_checked"}
+    {"recipients", "idempotency_key", "traceparent", "causation_id", "payload_type_checked"}
+)
 
 
 def _canonical(value: object) -> object:
@@ -196,16 +188,6 @@ def _canonical(value: object) -> object:
             return [_canonical(item) for item in value]
         case _:
             return value
-
-
-def enumerate_publications(
-    publications: Sequence[Publication],
-) -> Iterator[tuple[int, Publication]]:
-    """Yield each publication with the index of its first message in the request."""
-    index = 0
-    for publication in publications:
-        yield index, publication
-        index += 1 + len(publication.extra_payloads)
 
 
 def hash_key(key: str) -> bytes:
@@ -250,7 +232,7 @@ def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
     return events
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class NewEvent:
     """An event that is about to be inserted into an inbox."""
 

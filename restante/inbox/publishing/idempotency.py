@@ -32,7 +32,6 @@ from restante.inbox.events.publication import (
     NewEvent,
     Publication,
     Published,
-    enumerate_publications,
     hash_key,
 )
 from restante.lifecycle import State
@@ -71,14 +70,9 @@ def load_duplicates(
         ValidationFailed: Two publications use the same key for one recipient.
     """
     hashes: dict[bytes, set[bytes]] = defaultdict(set)
-    for index, publication in enumerate_publications(publications):
+    for index, publication in enumerate(publications):
         if publication.idempotency_key is None:
             continue
-        if publication.extra_payloads:
-            raise ValueError(
-                "A publication with several payloads cannot have an idempotency_key. Publish "
-                "each payload separately, with its own key."
-            )
         key_hash = hash_key(publication.idempotency_key)
         for recipient_id in publication.recipients:
             if key_hash in hashes[recipient_id]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import product
 from typing import NamedTuple
 
 from sqlalchemy.orm import Session
@@ -18,7 +17,6 @@ from restante.inbox.events.publication import (
     NewEvent,
     Publication,
     Published,
-    enumerate_publications,
 )
 from restante.inbox.publishing import idempotency, provenance
 from restante.inbox.publishing.hops import Parents, check_hops, load_parents
@@ -65,7 +63,7 @@ def check_publications(
 ) -> None:
     """Run the checks that need no query: the producer's scopes, and reserved event types."""
     slugs: set[str] = set()
-    for index, publication in enumerate_publications(publications):
+    for index, publication in enumerate(publications):
         if publication.project not in slugs:
             authorize_project(producer, publication, f"/events/{index}")
             slugs.add(publication.project)
@@ -103,9 +101,9 @@ def build_batch(
     batch = EventBatch(
         producer.tenant_id, recipients, earlier[0].now if earlier else recipients.now
     )
-    event_ids = new_ids(sum(len(each.recipients) * len(each.payloads) for each in publications))
+    event_ids = new_ids(sum(len(each.recipients) for each in publications))
     builder = _EventBuilder(session, producer, parents, batch, iter(event_ids))
-    for index, publication in enumerate_publications(publications):
+    for index, publication in enumerate(publications):
         existing = idempotency.load_existing(session, duplicates, publication)
         if existing and len(existing) == len(publication.recipients):
             # Do not validate a retry: its times were valid originally, but may have passed by now.
@@ -129,7 +127,7 @@ class _EventBuilder:
     def add(
         self, publication: Publication, existing: Mapping[bytes, Published], pointer: str
     ) -> None:
-        """Add one event for each payload and recipient, unless the recipient has an `existing` one."""
+        """Add one event for each recipient, unless the recipient has an `existing` one."""
         batch, project = self.batch, self.producer.projects[publication.project]
         available_at, expires_at = validate_times(self.session, publication, batch.now, pointer)
         state = State.SCHEDULED if available_at > batch.now else State.CLAIMABLE
@@ -142,32 +140,29 @@ class _EventBuilder:
         envelope = self._get_envelope(publication, hops)
         options = publication.options(backoff, parent_id)
         key_hash, supersedes = publication.key_hash(), publication.supersedes_hash(self.producer)
-        claim_only = publication.type == provenance.WORK_ASSIGNMENT
-        has_task = publication.type == provenance.A2A_REQUEST
-        quarantined = loop is not None
         events = []
-        for payload, recipient_id in product(publication.payloads, publication.recipients):
+        for recipient_id in publication.recipients:
             if recipient_id in existing:
                 batch.published.append(existing[recipient_id])
                 continue
             published = Published(next(self.event_ids), recipient_id, state)
-            event = NewEvent(  # Keyword arguments would take twice as long.
-                published.event_id,
-                recipient_id,
-                project.id,
-                -publication.priority,
-                max_attempts,
-                key_hash,
-                available_at,
-                expires_at,
-                envelope,
-                options,
-                payload,
-                published,
-                supersedes,
-                claim_only,
-                quarantined,
-                has_task,
+            event = NewEvent(
+                event_id=published.event_id,
+                recipient_id=recipient_id,
+                project_id=project.id,
+                rank=-publication.priority,
+                max_attempts=max_attempts,
+                key_hash=key_hash,
+                available_at=available_at,
+                expires_at=expires_at,
+                envelope=envelope,
+                options=options,
+                payload=publication.payload,
+                published=published,
+                supersedes=supersedes,
+                claim_only=publication.type == provenance.WORK_ASSIGNMENT,
+                quarantined=loop is not None,
+                has_task=publication.type == provenance.A2A_REQUEST,
             )
             batch.published.append(published)
             events.append(event)

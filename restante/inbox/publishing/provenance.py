@@ -16,7 +16,7 @@ from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import rows
 from restante.inbox.events.json_text import iter_members
-from restante.inbox.events.publication import NewEvent, Publication, enumerate_publications
+from restante.inbox.events.publication import NewEvent, Publication
 from restante.permissions.principal import Principal
 
 WORK_ASSIGNMENT = "work_assignment"
@@ -75,12 +75,11 @@ def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None)
 
 def check_types(publications: Sequence[Publication], *, server_type: str | None) -> None:
     """Raise ValidationFailed if a publication has a reserved `type` or `payload.type`."""
-    for first, publication in enumerate_publications(publications):
+    for index, publication in enumerate(publications):
         if publication.type != server_type and is_server_type(publication.type):
-            raise _build_type_error(publication.type, f"/events/{first}/type")
-        if not publication.payload_types_checked:
-            for index, payload in enumerate(publication.payloads, first):
-                check_payload_type(payload, f"/events/{index}", server_type=server_type)
+            raise _build_type_error(publication.type, f"/events/{index}/type")
+        if not publication.payload_type_checked:
+            check_payload_type(publication.payload, f"/events/{index}", server_type=server_type)
 
 
 def check_corrections(
@@ -108,7 +107,7 @@ def check_corrections(
         for event_id, envelope in envelopes.items()
         if orjson.loads(envelope)["producer"]["id"] == producer.public_id
     }
-    for index, publication in enumerate_publications(publications):
+    for index, publication in enumerate(publications):
         if publication.corrects is not None and publication.corrects not in own:
             raise ValidationFailed.at(
                 f"/events/{index}/corrects",

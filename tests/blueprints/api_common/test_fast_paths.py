@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 from datetime import datetime
 from types import SimpleNamespace
 from typing import Any
@@ -58,13 +57,8 @@ def assert_same(read: Any, plain: Any, text: bytes) -> None:
             else:
                 assert_same(read[name], value, text)
     elif type(plain) is list:
-        for index, (one, other) in enumerate(zip(read, plain, strict=True)):
+        for one, other in zip(read, plain, strict=True):
             assert_same(one, other, text)
-            for name in KEPT & one.keys() if type(one) is dict else ():
-                more = one[name].siblings if one[name] is not None else []
-                followers = read[index + 1 : index + 1 + len(more)]
-                assert [item[name] for item in followers] == more
-                assert all({**item, name: 0} == {**one, name: 0} for item in followers)
     else:
         assert read == (float(plain) if type(plain) is int and plain >= 2**64 else plain)
 
@@ -110,7 +104,7 @@ def raw_texts(body: bytes, **options: Any) -> Any:
     def plain(value: Any) -> Any:
         if type(value) is RawJson:
             kind = value.value.get("type") if type(value.value) is dict else None
-            return value.text, type(value.value), type(kind) is str and kind, len(value.siblings)
+            return value.text, type(value.value), type(kind) is str and kind
         if type(value) is dict:
             return {name: plain(inner) for name, inner in value.items()}
         return list(map(plain, value)) if type(value) is list else value
@@ -155,15 +149,9 @@ _PLAIN = f'{{"recipients":["{_AGENTS[0]}"],"project":"main","type":"t","payload"
 _SETTINGS: Any = SimpleNamespace(payload_limit_bytes=1 << 20, max_delay_days=366)
 
 
-def expanded(body: Any) -> list[Publication]:
+def convert(body: Any) -> list[Publication]:
     """Return one publication for each message of a validated body."""
-    return [
-        replace(one, payload=payload, extra_payloads=())
-        for one in build_publications(
-            body, _SETTINGS, _AGENT_IDS, resolve_project=str, path_agent_id=None, traceparent=None
-        )
-        for payload in (one.payload, *one.extra_payloads)
-    ]
+    return build_publications(body, _SETTINGS, _AGENT_IDS, resolve_project=str)
 
 
 @pytest.mark.parametrize("member", ["events", "publish"])
@@ -176,14 +164,14 @@ def test_batch_agrees_with_validating_each_item(member: str, items: list[str]) -
         try:
             if not item.startswith("{"):
                 raise ValidationFailed
-            expected += expanded(read_body(item.encode(), AddressedPublication))
+            expected += convert(read_body(item.encode(), AddressedPublication))
         except ValidationFailed:
             invalid.add(index)
 
     def read_batch() -> list[Publication]:
         text = f'{{"{member}":[{",".join(items)}]}}'.encode()
         body = read_body(text, TurnRequest if member == "publish" else AddressedPublicationBatch)
-        return expanded(AddressedPublicationBatch.model_construct(events=getattr(body, member)))
+        return convert(AddressedPublicationBatch.model_construct(events=getattr(body, member)))
 
     if not invalid:
         assert read_batch() == expected

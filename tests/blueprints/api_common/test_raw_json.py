@@ -132,19 +132,10 @@ _behind = st.sampled_from([b"", b',"type":"a"', b',"n":{"x":1}', b' , "type" : "
 def test_similar_batch_items_parse_independently(
     parts: list[tuple[bytes, bytes, bytes]],
 ) -> None:
-    """The first item of a run of similar items lists the others as siblings."""
     texts = [b'{%b"payload":%b%b}' % part for part in parts]
     read = read_object(b'{"events":[' + b", ".join(texts) + b"]}", RAW_FIELDS)["events"]
     for one, text in zip(read, texts, strict=True):
         assert_same(one, json.loads(text))
-    at = 0
-    while at < len(read):
-        payload = read[at].get("payload")
-        more = payload.siblings if type(payload) is RawJson else []
-        assert [id(read[at + 1 + k]["payload"]) for k in range(len(more))] == [*map(id, more)]
-        others = [{n: v for n, v in one.items() if n != "payload"} for one in read[at:]]
-        assert others[1 : 1 + len(more)] == [others[0]] * len(more)
-        at += 1 + len(more)
 
 
 @pytest.mark.parametrize(

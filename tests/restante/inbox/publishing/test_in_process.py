@@ -64,17 +64,6 @@ def test_rollback_discards_events_and_notifications(inbox: AgentInbox, session: 
     assert (len(notifications), inbox.inbox_row().head) == (1, 1)
 
 
-def test_extra_payloads_create_one_event_each(inbox: AgentInbox, session: Session) -> None:
-    alike = inbox.publication(payload=b'{"n":1}', extra_payloads=(b'{"n":2}', b'{"n":3}'))
-    published = publish(session, inbox.tenant.service, [alike, inbox.publication(payload=b"{}")])
-    session.commit()
-    assert [one.sequence_number for one in published] == [1, 2, 3, 4]
-    assert [event.told["payload"] for event in inbox.take()] == [{"n": 1}, {"n": 2}, {"n": 3}, {}]
-    keyed = inbox.publication(extra_payloads=(b"{}",), idempotency_key="k")
-    with pytest.raises(ValueError, match="several payloads cannot have an idempotency_key"):
-        publish(session, inbox.tenant.service, [keyed])
-
-
 def test_rejected_publish_leaves_no_partial_events(inbox: AgentInbox, session: Session) -> None:
     kept = put(session, inbox)
     with pytest.raises(ValidationFailed):

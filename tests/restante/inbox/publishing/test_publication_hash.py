@@ -40,9 +40,8 @@ NOT_COMPARED: dict[str, Any] = {
     "recipients": (b"other",),
     "idempotency_key": "k",
     "causation_id": "x",
-    "payload_types_checked": True,
+    "payload_type_checked": True,
     "traceparent": "00-trace",
-    "extra_payloads": (b"{}",),
 }
 PRINT_HASH = """
 from restante.inbox import Publication

@@ -132,9 +132,9 @@ def test_fan_out_supersedes_in_every_inbox(inbox: AgentInbox, tenant: Tenant) ->
 
 
 def test_last_event_in_a_batch_supersedes_earlier_ones(inbox: AgentInbox) -> None:
-    alike = inbox.publication(supersedes_key="k", payload=b'{"n":1}', extra_payloads=(b'{"n":2}',))
+    earlier = [inbox.publication(supersedes_key="k") for _ in range(2)]
     later = inbox.publication(supersedes_key="k", payload=b'{"n":3}', ordering_key="o")
-    published = inbox.publish_many([alike, inbox.publication(), later])
+    published = inbox.publish_many([*earlier, inbox.publication(), later])
     assert [p.state for p in published] == [
         State.CANCELLED,
         State.CANCELLED,
