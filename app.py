@@ -95,18 +95,17 @@ def create_app(
 
 def add_response_headers(response: Response) -> Response:
     """Add the standard headers to a response, and record the request's duration."""
-    http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Flask documents this method.
     # `add` is faster than `set`, which scans the existing headers. No other code sets these.
     add = response.headers.add
-    add(REQUEST_ID_HEADER, request_id(http_request))
+    add(REQUEST_ID_HEADER, request_id(request))
     add("Restante-Version", __version__)
     add("X-Content-Type-Options", "nosniff")
-    started_at = http_request.environ.get(LATENCY_START_KEY)
+    started_at = request.environ.get(LATENCY_START_KEY)
     if started_at is not None:
-        rule = http_request.url_rule
+        rule = request.url_rule
         route = "" if rule is None else rule.rule
         seconds = perf_counter() - started_at
         extensions.app_state().metrics.record_request(
-            http_request.method, route, response.status_code, seconds
+            request.method, route, response.status_code, seconds
         )
     return response

@@ -310,6 +310,5 @@ def _make_oidc_flow(settings: Settings, database: Database, egress: Egress) -> O
 
 def app_state() -> AppState:
     """Return the state of the application that is handling the current request."""
-    app = current_app._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Faster than the proxy.
-    state: AppState = app.extensions["restante"]
+    state: AppState = current_app.extensions["restante"]
     return state

@@ -65,10 +65,9 @@ def install_admission(app: Flask, is_public: Callable[[Callable[..., Any]], bool
 
     @app.before_request
     def open_ticket() -> None:
-        http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
-        view = app.view_functions.get(http_request.endpoint)
+        view = app.view_functions.get(request.endpoint)
         if view is None or is_public(view):
-            admit_remembered(f"{http_request.path} {http_request.headers.get('Authorization')}")
+            admit_remembered(f"{request.path} {request.headers.get('Authorization')}")
 
     app.after_request(_finish_request)
     app.teardown_request(lambda _error: _replace_ticket(None))

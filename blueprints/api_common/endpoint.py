@@ -156,9 +156,8 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
     run = _run_or_wait if can_wait else _run_confirmed
 
     def view(**path: str) -> Response:
-        http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
-        http_request.environ[LATENCY_START_KEY] = perf_counter()
-        call = ApiRequest(http_request, auth.identify(http_request), path)
+        request.environ[LATENCY_START_KEY] = perf_counter()
+        call = ApiRequest(request, auth.identify(request), path)
         try:
             return verify_and_respond(call)
         except errors.RestanteError as error:

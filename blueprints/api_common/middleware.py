@@ -77,28 +77,27 @@ def _handle_preflight() -> Response | None:
 
 
 def _add_cors_headers(response: Response) -> Response:
-    http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
-    if not _is_cors_path(http_request):
+    if not _is_cors_path(request):
         return response
     response.headers.add("Vary", "Origin")
-    origin = http_request.environ.get("HTTP_ORIGIN")
+    origin = request.environ.get("HTTP_ORIGIN")
     if origin is None:
         return response
     try:
-        allowed = _is_origin_allowed(http_request, origin)
+        allowed = _is_origin_allowed(request, origin)
     except Exception as error:  # noqa: BLE001 - The response is ready, and safe without CORS.
         log.warning(
             "Could not load the allowed origins, so the response has no CORS headers.",
             extra={
                 "tag": "origin_unknown",
-                "request_id": request_id(http_request),
+                "request_id": request_id(request),
                 "cause": type(error).__name__,
             },
         )
         return response
     if allowed:
         response.headers["Access-Control-Allow-Origin"] = origin
-        if http_request.method != "OPTIONS":
+        if request.method != "OPTIONS":
             response.headers["Access-Control-Expose-Headers"] = EXPOSED_HEADERS
     return response
 

@@ -78,9 +78,6 @@ class RestanteWorker(GeventWorker):
             samples.resume(self.runtime.state.database)
 
     def run(self) -> None:
-        # gunicorn reads dozens of settings for each request, each through a slow `__getattr__`.
-        config: Any = self.cfg
-        config.__dict__.update({name: item.get() for name, item in config.settings.items()})
         tune_garbage_collector()
         try:
             super().run()
