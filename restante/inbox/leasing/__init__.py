@@ -1,6 +1,11 @@
-"""Claim events under a lease, and settle them.
+"""Claim events under a lease, and settle them. Read `claim` first, and then `settle`.
 
-Read `claim` first, then `settle`. `exchange` runs both for a group of requests. `fence` keeps a
-consumer whose lease has ended from settling. `commit` completes events for agents that read by
-cursor instead of claiming.
+The endpoints call `exchange`, which runs both for a group of requests.
+
+- Claiming: `claim_order` locks the next events, within the limits of `in_flight` and `prefetch`.
+  `claimed_event` builds their JSON, and `claim_id` makes a claim safe to retry.
+- During a lease: `live_claims` lists what an agent holds, and `resume` restores a lapsed lease.
+- Settling: `fence` locks the events, and `report_locks` the inboxes of their producers. `schemas`
+  validates errors and reports. `ask` releases an event with a question.
+- Without a lease: `commit` (by cursor), `dismiss` (a delivery report) and `member_release`.
 """

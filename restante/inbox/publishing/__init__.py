@@ -1,6 +1,6 @@
-"""Publish events: validate them, check the inboxes' capacity and append them.
+"""Validate messages, and turn them into events. Read `publish` first, and then `prepare`.
 
-Read `publish` first. `publication` defines its input and result, `prepare` builds the events,
-`capacity` checks that they fit, and `append` assigns sequence numbers. `requests` serves
-the publish endpoints, and `library` serves applications that publish in their own transaction.
+- Checks: `recipients`, `provenance` (reserved types and corrections) and `idempotency`.
+- Relations to other events: `supersede`, `hops` and `follow_ups`.
+- Callers beside the HTTP API: `library` for an application's transaction, and `members` for people.
 """

@@ -21,6 +21,7 @@ from restante.inbox.events.publication import (
 from restante.inbox.publishing import idempotency, provenance
 from restante.inbox.publishing.hops import Parents, check_hops, load_parents
 from restante.inbox.publishing.recipients import Recipients, authorize_project
+from restante.inbox.state.capacity import Arrival
 from restante.lifecycle import State
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import Principal
@@ -56,6 +57,12 @@ class EventBatch:
     key_rows: list[idempotency.PublicationKeyRow] = field(default_factory=list)
     correlations: list[CorrelationRow] = field(default_factory=list)
     loops: list[tuple[NewEvent, Failure]] = field(default_factory=list)
+
+    @property
+    def arrival(self) -> Arrival:
+        """The events and their limits, for `Capacity`."""
+        recipients = self.recipients
+        return Arrival(self.events, self.tenant_id, recipients.tenant_limit, recipients.limits)
 
 
 def check_publications(

@@ -250,7 +250,7 @@ def _postpone_slow_requests(
         blocked = (new for new in batch.events if new.supersedes or new.recipient_id not in inboxes)
         if event := next(blocked, None):
             slow[position] = Postponed(event.recipient_id)
-        elif possibly_full := room.reserve_without_counting(batch):
+        elif possibly_full := room.reserve_without_counting(batch.arrival):
             slow[position] = Postponed(possibly_full.owner_id)
     return slow
 
@@ -286,7 +286,7 @@ def write_batches(
         raise RetryTransaction  # A recipient has just been removed, so the retry is refused.
     if superseding := [event for event in events if event.supersedes]:
         supersede.cancel_older(session, superseding, now)  # First, because this frees capacity.
-    capacity.Capacity(session, inboxes, now).check(batches)
+    capacity.Capacity(session, inboxes, now).check([batch.arrival for batch in batches])
 
     idempotency.insert_keys(session, [row for batch in batches for row in batch.key_rows])
     _INSERT_CORRELATIONS.defer(session, [row for batch in batches for row in batch.correlations])

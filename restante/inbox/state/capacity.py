@@ -46,7 +46,7 @@ from restante.context import context
 from restante.errors import InboxFull
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.indexes import select_in_states
-from restante.inbox.publishing.prepare import EventBatch
+from restante.inbox.events.publication import NewEvent
 from restante.inbox.state.append import LockedInboxRow
 from restante.lifecycle import PENDING_STATES
 from restante.models.accounts import Client, Project
@@ -81,6 +81,15 @@ class Backlog(NamedTuple):
     project_id: bytes = ALL_PROJECTS_ID
 
 
+class Arrival(NamedTuple):
+    """New events of one tenant, with the `max_pending` of the tenant and of each recipient by id."""
+
+    events: Sequence[NewEvent]
+    tenant_id: bytes
+    tenant_limit: int | None
+    inbox_limits: Mapping[bytes, int]
+
+
 class TenantTotalsRow(NamedTuple):
     """The numbers of events ever appended and scheduled in a tenant's inboxes."""
 
@@ -111,29 +120,29 @@ class Capacity:
         self._limits: dict[bytes, int] = {}
         self._reserved: Counter[Backlog] = Counter()
 
-    def check(self, batches: Sequence[EventBatch]) -> None:
-        """Raise InboxFull unless the events of all batches fit."""
+    def check(self, arrivals: Sequence[Arrival]) -> None:
+        """Raise InboxFull unless the events of all arrivals fit."""
         added: Counter[Backlog] = Counter()
-        for batch in batches:
-            added.update(self._count_new_events(batch))
+        for arrival in arrivals:
+            added.update(self._count_new_events(arrival))
         uncertain = self._list_possibly_full(added)
         if full := [backlog for backlog in uncertain if not self._fits(backlog, added[backlog])]:
             raise self._build_error(full)
 
-    def reserve_without_counting(self, batch: EventBatch) -> Backlog | None:
-        """Set room aside for a batch, or else return a backlog that `check` would have to count."""
-        added = self._count_new_events(batch)
+    def reserve_without_counting(self, arrival: Arrival) -> Backlog | None:
+        """Set room aside for an arrival, or else return a backlog that `check` would have to count."""
+        added = self._count_new_events(arrival)
         if possibly_full := self._list_possibly_full(added):
             return min(possibly_full)
         self._reserved.update(added)
         return None
 
-    def _count_new_events(self, batch: EventBatch) -> Counter[Backlog]:
-        """Return what a batch adds to each backlog, and note the limits. An entry of 0 is checked too."""
-        self._limits |= batch.recipients.limits
+    def _count_new_events(self, arrival: Arrival) -> Counter[Backlog]:
+        """Return what an arrival adds to each backlog, and note the limits. An entry of 0 is checked too."""
+        self._limits |= arrival.inbox_limits
         groups = Counter(
             (event.recipient_id, event.project_id, event.available_at > self._now)
-            for event in batch.events
+            for event in arrival.events
             if not event.quarantined
         )
         added: Counter[Backlog] = Counter()
@@ -142,10 +151,10 @@ class Capacity:
             added[Backlog(BacklogKind.PENDING, recipient_id, project_id)] += due
             if is_scheduled:
                 added[Backlog(BacklogKind.SCHEDULED, recipient_id, project_id)] += count
-        if batch.recipients.tenant_limit is not None:
-            self._limits[batch.tenant_id] = batch.recipients.tenant_limit
+        if arrival.tenant_limit is not None:
+            self._limits[arrival.tenant_id] = arrival.tenant_limit
             for backlog, count in list(added.items()):
-                added[Backlog(_TENANT_KINDS[backlog.kind], batch.tenant_id)] += count
+                added[Backlog(_TENANT_KINDS[backlog.kind], arrival.tenant_id)] += count
         return added
 
     def _list_possibly_full(self, added: Mapping[Backlog, int]) -> list[Backlog]:
@@ -157,7 +166,7 @@ class Capacity:
 
     def _get_bound(self, backlog: Backlog) -> int:
         """Return an upper bound of a backlog and the room reserved in it, without counting rows."""
-        bound = self._get_arrivals(backlog)
+        bound = self._get_total(backlog)
         if self._last_counts is not None and (last := self._last_counts.get(backlog)):
             departures, valid_until = last
             bound -= departures if self._now < valid_until else 0
@@ -165,7 +174,7 @@ class Capacity:
             bound = min(bound, self._inboxes[backlog.owner_id].unsettled_bound)
         return bound + self._reserved.get(backlog, 0)
 
-    def _get_arrivals(self, backlog: Backlog) -> int:
+    def _get_total(self, backlog: Backlog) -> int:
         """Return how many events have ever arrived.
 
         A tenant's totals are read once, before any count. An event that arrives in between is then
@@ -206,7 +215,7 @@ class Capacity:
 
     def _remember(self, backlog: Backlog, count: int) -> None:
         if self._last_counts is not None:
-            departures = self._get_arrivals(backlog) - count
+            departures = self._get_total(backlog) - count
             self._last_counts.put(backlog, (departures, self._now + COUNT_LIFETIME))
 
     def _build_error(self, full: Sequence[Backlog]) -> InboxFull:
