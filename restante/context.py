@@ -131,7 +131,7 @@ class EngineContext:
         pending_counts: The latest counts of unsettled events, with the time of each.
         audit_repeats: Without it, every audit entry is written.
         on_notify: Called after a commit with the notifications that it wrote.
-        followers: Called with the `inbox.transitions.Change`s of the events of assignments and
+        followers: Called with the `transitions.Change`s of the events of assignments and
             A2A tasks, in the transaction that makes them.
         on_removal: Ends a batch of a removed agent's A2A tasks once it has no events left. It takes
             the ids of the tenant and the agent and a limit, and returns whether it found any.

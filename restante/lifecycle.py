@@ -1,13 +1,14 @@
 """The state machine of an event: its states, its transitions and the fence that guards settling.
 
-This module does no I/O. `next_state` chooses an event's state, and `inbox.transitions` writes it.
+This module does no I/O. `next_state` chooses an event's state, and `inbox.state.transitions` writes it.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
 from enum import IntEnum, StrEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple, Protocol
 
 
 class Status(StrEnum):
@@ -139,11 +140,12 @@ SUPERSEDED = "superseded"
 RECIPIENT_REMOVED = "recipient_removed"
 
 
-class LockedEvent(NamedTuple):
-    """An event as it was when it was locked. `models.inbox` describes the columns.
+@dataclass(slots=True, eq=False)
+class EventRow:
+    """An event's row of `agent_inbox`, as it was read. `models.inbox` describes the columns.
 
-    `read_at` is the database's time at the start of the statement, before any wait for the lock.
-    A scheduled event has the sequence number 0, and has not joined its ordering key yet.
+    Statements select the fields of this class and its subclasses by name (see `rows.columns_of`).
+    A scheduled event has the sequence number 0.
     """
 
     recipient_id: bytes
@@ -151,36 +153,60 @@ class LockedEvent(NamedTuple):
     event_id: bytes
     project_id: bytes
     state: int
-    claim_generation: int
-    fence_base: int | None
-    available_at: datetime
-    first_claimed_at: datetime | None
-    due_at: datetime | None
-    claim_only: bool
-    has_task: bool
-    read_at: datetime
-    expires_at: datetime | None
     rank: int
     payload_bytes: int
+    claim_only: bool
+    has_task: bool
+    # Times
+    available_at: datetime
+    not_before: datetime | None
+    due_at: datetime | None
+    expires_at: datetime | None
+    finished_at: datetime | None
+    # Claims
+    claim_generation: int
+    first_claimed_at: datetime | None
+    claimed_at: datetime | None
+    claim_ref: bytes | None
+    consumer: str | None
+    resumable: bool
+    claim_ended_by: int
     attempts: int
     max_attempts: int
     releases: int
-    claimed_at: datetime | None
-    claim_ref: bytes | None
-    resumable: bool
-    claim_ended_by: int
-    consumer: str | None
+    # Ordering key
     key_hash: bytes | None
     ordering_sequence: int | None
-    finished_at: datetime | None
+    ordering_gap: int | None
+    fence_base: int | None
+    # Departures from the normal path
     cancel_requested: bool
     superseded: bool
     redriven: bool
-    envelope: bytes
-    options: bytes | None
     asks: int
     question_id: bytes | None
-    ordering_gap: int | None
+
+
+@dataclass(slots=True, eq=False)
+class LockedEvent(EventRow):
+    """An event that is locked together with its row of `event_content`.
+
+    A scheduled event has no `key_hash` here, because it has not joined its ordering key yet.
+    """
+
+    envelope: bytes
+    options: bytes | None
+
+
+class TimedEvent(Protocol):
+    """Any row with the columns that decide an event's `effective_state`."""
+
+    @property
+    def state(self) -> int: ...
+    @property
+    def due_at(self) -> datetime | None: ...
+    @property
+    def expires_at(self) -> datetime | None: ...
 
 
 class Step(NamedTuple):
@@ -192,7 +218,7 @@ class Step(NamedTuple):
 
 
 def next_state(
-    event: LockedEvent,
+    event: EventRow,
     trigger: Trigger,
     now: datetime,
     *,
@@ -228,7 +254,7 @@ def next_state(
     return Step(trigger, TRANSITIONS[trigger].targets[0])
 
 
-def _is_exempt(event: LockedEvent, trigger: Trigger, seen: State) -> bool:
+def _is_exempt(event: EventRow, trigger: Trigger, seen: State) -> bool:
     if trigger in (Trigger.CANCEL, Trigger.SUPERSEDE):
         return seen is State.CLAIMED  # The holder of a live lease may finish.
     if trigger is Trigger.COMMIT:
@@ -243,7 +269,7 @@ def _is_exempt(event: LockedEvent, trigger: Trigger, seen: State) -> bool:
 
 
 def _find_ending(
-    event: LockedEvent, trigger: Trigger, now: datetime, max_releases: int | None
+    event: EventRow, trigger: Trigger, now: datetime, max_releases: int | None
 ) -> Step | None:
     """Return how an event ends after a claim without an ack, or None if it gets another claim."""
     if event.cancel_requested:
@@ -262,9 +288,9 @@ def _find_ending(
     return Step(trigger, State.QUARANTINED, RELEASE_LOOP) if asks_too_often else None
 
 
-def awaits_answer(event: Any) -> bool:
-    """Return whether a row of any event table is delayed until its question has ended."""
-    return bool(event.state == State.DELAYED and event.claim_ended_by == ClaimEnd.ASKED)
+def awaits_answer(event: EventRow) -> bool:
+    """Return whether an event is delayed until its question has ended."""
+    return event.state == State.DELAYED and event.claim_ended_by == ClaimEnd.ASKED
 
 
 def check_transition(before: int, trigger: Trigger, after: State) -> None:
@@ -273,12 +299,8 @@ def check_transition(before: int, trigger: Trigger, after: State) -> None:
         raise ValueError(f"`{trigger}` cannot change {State(before).name} to {after.name}.")
 
 
-def effective_state(event: Any, now: datetime) -> State:
-    """Return the state that a reader sees at `now`, even if a due timer has not run yet.
-
-    `event` is a row of any event table with `state`, and with `due_at` and `expires_at` unless the
-    event has ended.
-    """
+def effective_state(event: TimedEvent, now: datetime) -> State:
+    """Return the state that a reader sees at `now`, even if a due timer has not run yet."""
     state = _STATES[event.state]
     if state in ENDED_STATES:
         return state
@@ -326,7 +348,7 @@ STALE_REASONS = {
 }
 
 
-def check_fence(event: LockedEvent, generation: int, now: datetime) -> StaleReason | None:
+def check_fence(event: EventRow, generation: int, now: datetime) -> StaleReason | None:
     """Return why a claim generation may not settle an event, or None if it holds the live lease.
 
     Every settlement must pass this check. Lock the row first, and read `now` after that.

@@ -26,7 +26,7 @@ from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTim
 from restante.errors import CursorGone
 from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
-from restante.inbox.leasing.claim_id import list_live_claims
+from restante.inbox.leasing.live_claims import list_live_claims
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.schemas import AttemptError
 from restante.inbox.leasing.settle import release_consumer

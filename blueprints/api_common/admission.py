@@ -65,7 +65,7 @@ def install_admission(app: Flask, is_public: Callable[[Callable[..., Any]], bool
 
     @app.before_request
     def open_ticket() -> None:
-        view = app.view_functions.get(request.endpoint)
+        view = app.view_functions.get(request.endpoint or "")
         if view is None or is_public(view):
             admit_remembered(f"{request.path} {request.headers.get('Authorization')}")
 

@@ -24,8 +24,8 @@ from restante.bulk.jobs import build_end_values
 from restante.bulk.remaining import close_resolved_jobs
 from restante.context import context
 from restante.errors import NotFound, RestanteError
-from restante.inbox.events import rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import lookup
+from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import cancel
 from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
@@ -56,7 +56,7 @@ def check_canary(session: Session, job: BulkJob) -> dict[str, Any]:
     """Check the canary, and return column values that make the job wait, resume or stop."""
     now, sent_at = database_now(session), not_null(job.canary_sent_at)
     try:
-        event = rows.get_event(session, not_null(job.canary_id), without=CONTENT_COLUMNS)
+        event = lookup.get_event(session, not_null(job.canary_id), StoredRow)
     except NotFound:
         return _stop(job, StopReason.FAILED, now)
     if event.state is State.COMPLETED:
@@ -67,12 +67,12 @@ def check_canary(session: Session, job: BulkJob) -> dict[str, Any]:
         is_idle = now - sent_at >= IDLE_AFTER
         pause = IDLE_POLL_INTERVAL if is_idle else CANARY_POLL_INTERVAL
         return {"due_at": now + pause}
-    if now >= event.row.claimed_at + CANARY_TIMEOUT:
+    if now >= not_null(event.row.claimed_at) + CANARY_TIMEOUT:
         return _stop(job, StopReason.LATE, now)
     return {"due_at": now + CANARY_POLL_INTERVAL}
 
 
-def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) -> bool:
+def _has_failed(session: Session, event: LocatedEvent[StoredRow], *, since: datetime) -> bool:
     """Return whether an event that is not completed has failed again or can never complete."""
     if event.state in FINAL_STATES or event.state is State.QUARANTINED:
         return True

@@ -22,7 +22,7 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
-from restante.lifecycle import LockedEvent, State
+from restante.lifecycle import EventRow, State
 from restante.models.callbacks import Callback, CallbackFailure
 from restante.models.inbox import Inbox, QueueEntry
 from restante.storage.clock import database_now
@@ -60,7 +60,7 @@ class EventChooser:
         """Return whether the last delivery failed, so that the next one carries another event."""
         return self._hook.retry_at is not None
 
-    def choose(self, candidates: Sequence[LockedEvent]) -> Sequence[LockedEvent]:
+    def choose(self, candidates: Sequence[EventRow]) -> Sequence[EventRow]:
         """Return those of the claimable events to send now.
 
         An event that has failed before starts alone, and two that got no answer never overlap. If
@@ -90,7 +90,7 @@ class EventChooser:
             stops_endpoint=failure.stops_endpoint,
         )
 
-    def _choose_probe(self, candidates: Sequence[LockedEvent]) -> Sequence[LockedEvent]:
+    def _choose_probe(self, candidates: Sequence[EventRow]) -> Sequence[EventRow]:
         """Choose an event that has not failed yet, or else the one whose backoff ends first."""
         new = [event for event in candidates if event.event_id not in self._failures]
         if new or not candidates:

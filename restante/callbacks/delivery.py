@@ -38,7 +38,7 @@ from restante.egress.client import EgressResponse
 from restante.ids import Prefix, parse_id
 from restante.inbox.events import indexes
 from restante.inbox.leasing.claim import ClaimOptions, claim
-from restante.inbox.leasing.claim_id import claimed_by
+from restante.inbox.leasing.live_claims import claimed_by
 from restante.instrumentation import read_traceparent
 from restante.models.callbacks import Callback, CallbackMode, DeliveryOutcome, NetworkCause
 from restante.models.inbox import LeaseEntry

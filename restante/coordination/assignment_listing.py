@@ -13,8 +13,8 @@ from restante.accounts.admin import AdminCaller
 from restante.coordination.assignments import select_assignments
 from restante.coordination.routing import list_decisions
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import lookup
+from restante.inbox.events.lookup import StoredRow
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.models.coordination import Assignment, AssignmentEvent, AssignmentState
 from restante.permissions.roles import Permission
@@ -118,7 +118,7 @@ def read_assignment(
     linked = select(AssignmentEvent).where(AssignmentEvent.assignment_id == row.id)
     links = session.scalars(linked.order_by(AssignmentEvent.event_id)).all()
     now = database_now(session)
-    events = rows.load_events(session, [link.event_id for link in links], without=CONTENT_COLUMNS)
+    events = lookup.load_events(session, [link.event_id for link in links], StoredRow)
     statuses = {id_: STATUS_BY_STATE[effective_state(e.row, now)] for id_, e in events.items()}
     sent = [
         AssignmentEventStatus(

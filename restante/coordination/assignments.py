@@ -26,9 +26,11 @@ from restante.coordination.routing import (
 )
 from restante.errors import EventFinal, NotFound
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.lookup import (
+    StoredRow,
+    get_event,
+)
 from restante.inbox.events.publication import Publication, hash_key
-from restante.inbox.events.rows import get_event
 from restante.inbox.publishing.hops import LOOP_REASON, check_hops, load_parents
 from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, check_payload_type
 from restante.inbox.publishing.publish import publish, write_events
@@ -181,7 +183,7 @@ def watch_assignment(
     row = get_assignment(session, caller, assignment_id)
     if row.state != AssignmentState.ASSIGNED:
         return None
-    event = get_event(session, not_null(row.event_id), without=CONTENT_COLUMNS)
+    event = get_event(session, not_null(row.event_id), StoredRow)
     now = database_now(session)
     if recheck := awaited_events.run_timer_if_due(session, event, now):
         return recheck

@@ -25,7 +25,7 @@ from restante.erasure.copies import load_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, PublicIdProperty, encode_id
-from restante.inbox.events import rows
+from restante.inbox.events import lookup
 from restante.inbox.state.cancel import cancel_for_removal
 from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.models.a2a import A2ATask
@@ -209,7 +209,7 @@ def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -
     """
     producers = {
         row.event_id: orjson.loads(row.envelope)["producer"]["id"]
-        for row in rows.iter_envelopes(batch.session, [event_id for _, event_id in events])
+        for row in lookup.iter_envelopes(batch.session, [event_id for _, event_id in events])
     }
     targets = {id_: id_ for id_, producer in producers.items() if producer == batch.public_id}
     if notices := [id_ for id_, producer in producers.items() if producer == SERVER_PRODUCER["id"]]:

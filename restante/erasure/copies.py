@@ -15,8 +15,8 @@ from restante.a2a.tasks import lock_events
 from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import rows, timeline
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import lookup, timeline
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
 from restante.inbox.state import ordering
 from restante.inbox.state.append import lock_inboxes
@@ -42,8 +42,8 @@ class Copies:
         notices: The delivery reports about them, by id.
     """
 
-    events: dict[bytes, rows.LocatedEvent] = field(default_factory=dict)
-    notices: dict[bytes, rows.LocatedEvent] = field(default_factory=dict)
+    events: dict[bytes, LocatedEvent[StoredRow]] = field(default_factory=dict)
+    notices: dict[bytes, LocatedEvent[StoredRow]] = field(default_factory=dict)
     assignment_ids: set[bytes] = field(default_factory=set)
     task_ids: set[bytes] = field(default_factory=set)
 
@@ -83,7 +83,7 @@ def load_orphaned_notices(
         select(EventCopy.__table__).where(EventCopy.event_id.in_(event_ids))
     ).all()
     existing = {
-        row.event_id for row in rows.iter_envelopes(session, [r.original_id for r in links])
+        row.event_id for row in lookup.iter_envelopes(session, [r.original_id for r in links])
     }
     orphans = {
         link.event_id: link.original_id for link in links if link.original_id not in existing
@@ -91,7 +91,9 @@ def load_orphaned_notices(
     found = {}
     for event_id, original_id in orphans.items():
         with suppress(NotFound):
-            payload = rows.get_event(session, event_id).row.payload or session.scalar(
+            payload = lookup.get_event(
+                session, event_id, RowWithPayload
+            ).row.payload or session.scalar(
                 select(KeptPayload.payload).where(KeptPayload.event_id == event_id)
             )
             if payload and read_recipient(payload) == recipient:
@@ -134,7 +136,7 @@ def _load_copies(
 
 
 def _load_questions(
-    session: Session, tenant_id: bytes, events: Collection[rows.LocatedEvent]
+    session: Session, tenant_id: bytes, events: Collection[LocatedEvent[StoredRow]]
 ) -> set[bytes]:
     """Return the questions in which the listener of these events quotes a result or a tool call."""
     askers = {encode_id(Prefix.EVENT, e.event_id): e.recipient_id for e in events}
@@ -143,7 +145,7 @@ def _load_questions(
     correlated_ids = session.scalars(query).all()
     return {
         row.event_id
-        for row in (rows.iter_envelopes(session, correlated_ids) if correlated_ids else ())
+        for row in (lookup.iter_envelopes(session, correlated_ids) if correlated_ids else ())
         if (envelope := orjson.loads(row.envelope))["type"] in LISTENER_QUESTION_TYPES
         and (asker := askers.get(envelope["correlation_id"]))
         and envelope["producer"]["id"] == encode_id(Prefix.AGENT, asker)
@@ -163,7 +165,7 @@ def _add_notices(session: Session, copies: Copies, original_ids: Collection[byte
     return others
 
 
-def _is_notice(event: rows.LocatedEvent) -> bool:
+def _is_notice(event: LocatedEvent[StoredRow]) -> bool:
     return bool(orjson.loads(event.row.envelope)["producer"] == SERVER_PRODUCER)
 
 
@@ -178,11 +180,11 @@ def _follow(
     return set(session.scalars(select(target).where(source.in_(sorted(ids)))))
 
 
-def _load(session: Session, event_ids: Collection[bytes]) -> dict[bytes, rows.LocatedEvent]:
+def _load(session: Session, event_ids: Collection[bytes]) -> dict[bytes, LocatedEvent[StoredRow]]:
     events = {}
     for event_id in sorted(event_ids):
         try:
-            events[event_id] = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
+            events[event_id] = lookup.get_event(session, event_id, StoredRow)
         except NotFound:
             continue  # It has left the archive.
     return events

@@ -23,9 +23,9 @@ from restante.coordination.assignments import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, lapses, rows, timeline
+from restante.inbox.events import failures, lapses, lookup, rows, timeline
 from restante.inbox.events.failures import Failure
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.state import locks, ordering, reports, saved_questions, transitions
@@ -85,11 +85,11 @@ def erase_event(
     """
     admin.require(Permission.DATA_ERASE)
     tenant_id = admin.tenant_id
-    event = rows.get_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    event = lookup.get_tenant_event(session, tenant_id, event_id, StoredRow)
     erased = erase(session, tenant_id, admin.audit.actor.label, event_ids=[event.event_id])
     public_id = encode_id(Prefix.EVENT, event.event_id)
     admin.record(session, Action.EVENT_ERASE, public_id, reason=reason)
-    row = rows.get_event(session, event.event_id, without=CONTENT_COLUMNS).row
+    row = lookup.get_event(session, event.event_id, StoredRow).row
     state = effective_state(row, database_now(session))
     copies = [encode_id(Prefix.EVENT, other) for other in erased if other != event.event_id]
     return ErasedEvent(public_id, STATUS_BY_STATE[state], copies)
@@ -127,7 +127,9 @@ def erase(
     return erased
 
 
-def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
+def _erase_event(
+    session: Session, tenant_id: bytes, event: LocatedEvent[StoredRow], actor: str
+) -> None:
     event_id = event.event_id
     _erase_content(session, event, payload=None)
     saved_questions.erase_question(session, event)
@@ -147,14 +149,14 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
     session.execute(delete(EventFailure).where(EventFailure.event_id == event_id))
     _erase_amendments(session, tenant_id, event_id)
     if not timeline.is_erased(session, event_id):
-        generation = getattr(event.row, "claim_generation", 0)
+        generation = event.row.claim_generation
         entry = TimelineEntry(event_id, TimelineKind.ERASED, generation, actor=actor)
         timeline.add_entries(session, [entry], database_now(session))
 
 
-def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
+def _erase_from_notice(session: Session, notice: LocatedEvent[StoredRow]) -> None:
     """Erase what a delivery report has copied, but still let it reach its recipient."""
-    payload = rows.get_event(session, notice.event_id).row.payload
+    payload = lookup.get_event(session, notice.event_id, RowWithPayload).row.payload
     envelope = orjson.loads(notice.row.envelope)
     # The `unread_escalation` events of older versions are notices too, but have no outcome.
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:
@@ -174,7 +176,9 @@ _ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
 _QUESTION_ID = case((EventHistory.kind == TimelineKind.ASKED, EventHistory.reason))
 
 
-def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes | None) -> None:
+def _erase_content(
+    session: Session, event: LocatedEvent[StoredRow], *, payload: bytes | None
+) -> None:
     """Replace an event's payload, and delete the other text that clients have stored with it."""
     event_id = event.event_id
     values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}

@@ -89,7 +89,7 @@ class InboxEvent(Model):
     tenant_id: Mapped[bytes | None] = mapped_column(Id)
     """Always set. It allows NULL because SQLite cannot add a required column without a default."""
     asks: Mapped[int] = mapped_column(SmallInteger, server_default="0")
-    """The number of questions since the last redrive, and the latest question (see inbox/asks.py).
+    """The number of questions since the last redrive, and the latest question (see saved_questions.py).
     """
     question_id: Mapped[bytes | None] = mapped_column(Id)
     ordering_gap: Mapped[int | None] = mapped_column(Number)
@@ -526,7 +526,7 @@ class ClaimRecord(Model):
 
 
 class LeaseLapse(Model):
-    """One lease that expired, and whose attempt its holder can get back (see `inbox.lapses`)."""
+    """One lease that expired, and whose attempt its holder can get back (see `events.lapses`)."""
 
     __tablename__ = "restante_lease_lapse"
 

@@ -21,6 +21,7 @@ from restante.errors import RestanteError
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.events import failures, rows
 from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.events.publication import NewEvent, hash_key
 from restante.inbox.events.retries import load_policy
 from restante.inbox.state import ordering, transitions
@@ -99,7 +100,7 @@ def amend(
 def publish_correction(
     session: Session,
     tenant_id: bytes,
-    found: rows.LocatedEvent,
+    found: LocatedEvent[StoredRow],
     payload: bytes,
     *,
     event_id: bytes,
@@ -133,7 +134,7 @@ def publish_correction(
         "created_at": format_timestamp(now),
         "corrects": encode_id(Prefix.EVENT, found.event_id),
     }
-    backoff = EventOptions.load(getattr(original, "options", None)).backoff
+    backoff = EventOptions.load(original.options).backoff
     new_event = NewEvent(
         event_id=event_id,
         recipient_id=found.recipient_id,

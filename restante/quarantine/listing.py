@@ -7,18 +7,17 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-import orjson
 from sqlalchemy import Select, and_, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.context import PAGE_BYTES
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import failures
-from restante.inbox.events.envelope import serialize_event
-from restante.inbox.events.rows import join_content, select_by_event_id
+from restante.inbox.events import failures, lookup
+from restante.inbox.events.envelope import build_event_fields, serialize_event
+from restante.inbox.events.lookup import RowWithPayload, StoredRow
 from restante.lifecycle import State
-from restante.models.inbox import EventContent, EventFailure, InboxEvent
+from restante.models.inbox import EventFailure
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import FailureFilter
@@ -83,14 +82,13 @@ def list_quarantined(
         query = query.where(at <= last_at, or_(at < last_at, and_(at == last_at, tie_break)))
     rows = session.execute(query).all()
     event_ids = [row.event_id for row in rows[:limit]]
-    details = select(id_, *failures.LAST_FAILURE_COLUMNS).where(id_.in_(event_ids))
-    last = {row.event_id: failures.build_last_failure(row) for row in session.execute(details)}
-    loaded = {} if with_payloads else _load_events(session, event_ids)
+    last = failures.load_last_failures(session, event_ids)
+    loaded = {} if with_payloads else _load_events(session, event_ids, StoredRow)
     events: list[bytes] = []
     size = 0
     for n, row in enumerate(rows[:limit]):
         if with_payloads:  # Read one at a time, because a few can fill the page.
-            loaded = _load_events(session, [row.event_id], EventContent.payload)
+            loaded = _load_events(session, [row.event_id], RowWithPayload)
         if row.event_id not in loaded or row.event_id not in last:
             continue  # The event has just left the quarantine.
         event = _quarantined_json(loaded[row.event_id], last[row.event_id], row.quarantined_at)
@@ -112,27 +110,20 @@ def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> 
     )
 
 
-def _load_events(session: Session, event_ids: list[bytes], *columns: Any) -> dict[bytes, Any]:
+def _load_events(
+    session: Session, event_ids: list[bytes], row_type: type[StoredRow]
+) -> dict[bytes, StoredRow]:
     """Return the rows of those events that are still quarantined, by id."""
-    query = select_by_event_id(
-        InboxEvent.__table__, EventContent.envelope, EventContent.options, *columns
-    )
-    found = session.execute(join_content(query).where(InboxEvent.event_id.in_(event_ids)))
-    return {row.event_id: row for row in found if row.state == State.QUARANTINED}
+    found = lookup.load_events(session, event_ids, row_type).values()
+    return {event.event_id: event.row for event in found if event.state is State.QUARANTINED}
 
 
-def _quarantined_json(row: Any, failure: failures.LastFailure, at: datetime) -> bytes:
+def _quarantined_json(row: StoredRow, failure: failures.LastFailure, at: datetime) -> bytes:
     """Serialise an event with its payload, recipient and last failure."""
-    extra = {
+    fields = build_event_fields(row, row.envelope, State.QUARANTINED) | {
         "recipient_id": encode_id(Prefix.AGENT, row.recipient_id),
         "quarantined_at": format_timestamp(at),
         "last_error": failure.error,
         "failure_signature": failure.signature,
     }
-    return serialize_event(
-        row,
-        row.envelope,
-        getattr(row, "payload", None),
-        status=State.QUARANTINED,
-        extra_fields=b"," + orjson.dumps(extra)[1:-1],
-    )
+    return serialize_event(fields, row.payload if isinstance(row, RowWithPayload) else None)

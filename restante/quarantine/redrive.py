@@ -6,12 +6,14 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
-from restante.inbox.events import failures, rows
+from restante.inbox.events import failures, lookup, rows
 from restante.inbox.events.envelope import reset_hops
+from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import locks, ordering, transitions
 from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State, Trigger
 from restante.models.accounts import Client
+from restante.models.types import not_null
 from restante.storage.numbering import count_positions, load_numbering
 
 
@@ -72,7 +74,7 @@ def redrive(
         check_safe_to_rerun(session, found, locked.keys)
     transitions.apply_trigger(session, locked, Trigger.REDRIVE, note=reason, actor=actor)
     envelope = reset_hops(locked.rows[event_id].envelope)
-    rows.replace_envelope(session, found, envelope)
+    rows.replace_envelope(session, found.row, envelope)
     transitions.reopen_waits(session, locked.rows[event_id])
 
 
@@ -97,7 +99,7 @@ def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
 
 
 def check_safe_to_rerun(
-    session: Session, found: rows.LocatedEvent, keys: ordering.LockedKeys
+    session: Session, found: LocatedEvent[StoredRow], keys: ordering.LockedKeys
 ) -> None:
     """Raise BeyondDedupHorizon or LaterSettled if running the event again needs `force`.
 
@@ -107,7 +109,7 @@ def check_safe_to_rerun(
     if load_numbering(session, found.recipient_id).count(after=row.sequence_number) > DEDUP_HORIZON:
         raise BeyondDedupHorizon
     key = keys.get(ordering.key_id(row))
-    if key is not None and _count_settled_after(session, key, row.ordering_sequence) > 0:
+    if key is not None and _count_settled_after(session, key, not_null(row.ordering_sequence)) > 0:
         raise LaterSettled
 
 
@@ -117,15 +119,15 @@ def _count_settled_after(session: Session, key: ordering.LockedKey, position: in
     return count_positions(position, key.ordering_sequence) - session.execute(query).scalar_one()
 
 
-def get_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:
+def get_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> LocatedEvent[StoredRow]:
     """Locate a tenant's event. Raise NotFound, or NotQuarantined if it is not in an inbox."""
-    found = rows.get_tenant_event(session, tenant_id, event_id)
+    found = lookup.get_tenant_event(session, tenant_id, event_id, StoredRow)
     if found.table != "agent_inbox":
         raise NotQuarantined
     return found
 
 
-def lock_quarantined(session: Session, found: rows.LocatedEvent) -> locks.LockedEvents:
+def lock_quarantined(session: Session, found: LocatedEvent[StoredRow]) -> locks.LockedEvents:
     """Lock the ordering key and then the event. Raise NotQuarantined if it has left."""
     locked = locks.lock_events(session, [found.row]).where(lambda e: e.state == State.QUARANTINED)
     if not locked.rows:

@@ -15,11 +15,13 @@ from restante.accounts.projects import can_receive
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox.events import rows, timeline
+from restante.inbox.events import lookup, rows, timeline
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.publishing.provenance import WORK_ASSIGNMENT
 from restante.inbox.state import retention
 from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
 from restante.quarantine.redrive import is_removed
@@ -65,13 +67,13 @@ def republish(
     """
     admin.require(Permission.EVENTS_REDRIVE)
     tenant_id, actor = admin.tenant_id, admin.audit.actor
-    recipient_id = rows.get_tenant_event(session, tenant_id, event_id).recipient_id
+    recipient_id = lookup.get_tenant_event(session, tenant_id, event_id, StoredRow).recipient_id
     inbox = lock_inboxes(session, [recipient_id])[recipient_id]
     # Read it again under the lock, which a concurrent republish holds until it commits.
-    found = rows.get_tenant_event(session, tenant_id, event_id)
+    found = lookup.get_tenant_event(session, tenant_id, event_id, RowWithPayload)
     _check_eligible(session, tenant_id, found)
     copy_id, now = new_id(), database_now(session)
-    payload = found.row.payload
+    payload = not_null(found.row.payload)
     publish_correction(
         session, tenant_id, found, payload, event_id=copy_id, by=actor, inbox=inbox, now=now
     )
@@ -88,11 +90,11 @@ def republish(
     return Republished(new_public_id, encode_id(Prefix.AGENT, recipient_id), old_id)
 
 
-def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent) -> None:
+def _check_eligible(session: Session, tenant_id: bytes, found: LocatedEvent[StoredRow]) -> None:
     row = found.row
     if timeline.is_erased(session, found.event_id):
         raise RepublishRefused(f"The event was erased. {_ASK_PRODUCER}", reason="erased")
-    if getattr(row, "reason", None) != retention.REASON:
+    if row.reason != retention.REASON:
         status = STATUS_BY_STATE[effective_state(row, database_now(session))]
         raise RepublishRefused(
             "Only events that expired at the end of the retention period can be "

@@ -24,17 +24,25 @@ from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import rows, timeline
+from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import build_answered_by
 from restante.inbox.events.json_text import MAX_DEPTH, find_end
 from restante.inbox.events.kept_payloads import load_kept_payload
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.leasing.report_locks import find_report_inbox
 from restante.inbox.leasing.settle import Ack, settle_one
 from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.inbox.state import locks, retention, timers, transitions
 from restante.inbox.state.append import lock_inboxes
-from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
+from restante.lifecycle import (
+    EventRow,
+    LockedEvent,
+    State,
+    Trigger,
+    effective_state,
+    has_passed,
+    next_state,
+)
 from restante.models.accounts import Client, ClientStatus
 from restante.models.members import Member
 from restante.models.questions import Answer
@@ -153,25 +161,25 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
         NotFound: The member's tenant has no such event.
         NotAnAnswerer: The member does not answer the event's inbox.
     """
-    event, agent = _get_question(session, person, event_id)
+    found, agent = _get_question(session, person, event_id)
     timers.run_due(session, agent.id, nowait=True)
-    event = rows.get_event(session, event.event_id)
+    event = lookup.get_event(session, found.event_id, RowWithPayload)
     row, payload, envelope = event.row, event.row.payload, orjson.loads(event.row.envelope)
     if event.state is State.COMPLETED:
         payload = load_kept_payload(session, event.event_id)
-    recorded = find_answer(session, event.event_id) if getattr(row, "result", None) else None
+    recorded = find_answer(session, event.event_id) if row.result else None
     return Question(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         inbox=agent,
         state=_get_state(row, agent, database_now(session)),
         envelope=envelope,
         conversation_id=get_conversation_id(session, event.event_id, envelope),
-        available_at=getattr(row, "not_before", None) or row.available_at,
+        available_at=row.not_before or row.available_at,
         expires_at=retention.find_expiry(session, row),
         # An erased scheduled event has the payload `null`.
         content=None if payload in (None, b"null") else parse_question(payload, envelope),
         answer=recorded,
-        answer_value=row.result.partition(b',"value":')[2][:-1] if recorded else None,
+        answer_value=not_null(row.result).partition(b',"value":')[2][:-1] if recorded else None,
         cancel_reason=timeline.load_cancel_reason(session, event.event_id),
     )
 
@@ -208,8 +216,8 @@ def answer_question(
         if session.execute(repeated).first() is None:
             raise QuestionClosed
         return
-    stored = rows.get_event(session, row.event_id).row
-    content = parse_question(stored.payload, orjson.loads(stored.envelope))
+    stored = lookup.get_event(session, row.event_id, RowWithPayload).row
+    content = parse_question(not_null(stored.payload), orjson.loads(stored.envelope))
     value = _build_value(session, content, reply)
     result = b'{"decision":"%b","value":%b}' % (reply.decision.encode(), value)
     tenant_id = not_null(person.tenant_id)
@@ -238,15 +246,15 @@ def answer_question(
 
 def _get_question(
     session: Session, person: Member, event_id: bytes | None
-) -> tuple[rows.LocatedEvent, Client]:
+) -> tuple[LocatedEvent[StoredRow], Client]:
     tenant_id = not_null(person.tenant_id)
-    event = rows.get_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    event = lookup.get_tenant_event(session, tenant_id, event_id, StoredRow)
     if not is_answerer(session, person.id, event.recipient_id):
         raise NotAnAnswerer
     return event, load_agent(session, tenant_id, event.recipient_id)
 
 
-def _get_state(row: Any, agent: Client, now: datetime) -> QuestionState:
+def _get_state(row: EventRow, agent: Client, now: datetime) -> QuestionState:
     """Return the state of a question, from its row in any of the three event tables."""
     state = effective_state(row, now)
     if row.state == State.CLAIMED:
@@ -259,7 +267,7 @@ def _get_state(row: Any, agent: Client, now: datetime) -> QuestionState:
     return QuestionState.PAUSED if agent.paused else QuestionState.OPEN
 
 
-def _lock(session: Session, event: rows.LocatedEvent) -> LockedEvent | None:
+def _lock(session: Session, event: LocatedEvent[StoredRow]) -> LockedEvent | None:
     """Lock the inbox that gets the report, the ordering key and the event, in this order.
 
     Returns:

@@ -16,8 +16,8 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import indexes, rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import indexes, lookup
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.titles import name_event
 from restante.inbox.reading.summary import SummaryQuery, refresh_summaries
 from restante.inbox.state import retention
@@ -99,17 +99,17 @@ def load_causes(
     ids = [not_null(decode_id(Prefix.EVENT, text)) for text in question_ids]
     questions = [
         (row.event_id, question, cause_id)
-        for row in (rows.iter_envelopes(session, ids) if ids else ())
+        for row in (lookup.iter_envelopes(session, ids) if ids else ())
         if (question := orjson.loads(row.envelope))["causation_id"]
         and (cause_id := decode_id(Prefix.EVENT, question["causation_id"]))
     ]
-    events = rows.load_events(session, [id_ for _, _, id_ in questions], without=CONTENT_COLUMNS)
+    events = lookup.load_events(session, [id_ for _, _, id_ in questions], StoredRow)
     for question_id, question, cause_id in questions:
         event = events.get(cause_id)
         if event and encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
             envelope = orjson.loads(event.row.envelope)
             title = None if is_redacted else envelope.get("title")
-            label = name_event(title, envelope["type"], getattr(event.row, "sequence_number", None))
+            label = name_event(title, envelope["type"], event.sequence_number)
             state = effective_state(event.row, now)
             is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
                 state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
@@ -190,7 +190,7 @@ def list_open(
     if (after := _decode_position(session, key, token)) is not None:
         queue = [item for item in queue if item > after]
     page, next_token = pagination.paginate(session, key, queue, limit, list)
-    events = rows.load_events(session, [item.event_id for item in page]).values()
+    events = lookup.load_events(session, [item.event_id for item in page], RowWithPayload).values()
     questions = [_build_open(session, event) for event in events if event.row.payload is not None]
     return pagination.Page(questions, next_token)
 
@@ -283,12 +283,12 @@ _COUNT_OPEN = select_count(_OPEN)
 _OPEN_IN_INBOX = RepeatedSelect(_OPEN.where(Answerer.agent_id == bindparam("agent")))
 
 
-def _build_open(session: Session, event: rows.LocatedEvent) -> OpenQuestion:
+def _build_open(session: Session, event: LocatedEvent[RowWithPayload]) -> OpenQuestion:
     return OpenQuestion(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         recipient_id=event.recipient_id,
         envelope=orjson.loads(event.row.envelope),
-        payload=event.row.payload,
+        payload=not_null(event.row.payload),
         available_at=event.row.available_at,
         expires_at=retention.find_expiry(session, event.row),
     )

@@ -12,11 +12,12 @@ from restante.accounts.admin import AdminCaller
 from restante.bulk.runner import CANARY_TIMEOUT
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import lookup
+from restante.inbox.events.lookup import StoredRow
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.bulk import BulkJob
 from restante.models.inbox import EventFailure
+from restante.models.types import not_null
 from restante.reporting.inboxes import InboxOverview, read_inbox
 from restante.storage.clock import database_now
 
@@ -41,9 +42,7 @@ class Canary:
 def load_canary(session: Session, admin: AdminCaller, job: BulkJob) -> Canary | None:
     """Return the job's test event, or None if it has not sent one or the event was deleted."""
     try:
-        event = rows.get_tenant_event(
-            session, admin.tenant_id, job.canary_id, without=CONTENT_COLUMNS
-        )
+        event = lookup.get_tenant_event(session, admin.tenant_id, job.canary_id, StoredRow)
     except NotFound:
         return None
     state = effective_state(event.row, database_now(session))
@@ -54,6 +53,8 @@ def load_canary(session: Session, admin: AdminCaller, job: BulkJob) -> Canary | 
         status=STATUS_BY_STATE[state],
         inbox=read_inbox(session, admin, encode_id(Prefix.AGENT, event.recipient_id)),
         is_blocked=state is State.WAITING,
-        deadline=event.row.claimed_at + CANARY_TIMEOUT if state is State.CLAIMED else None,
+        deadline=not_null(event.row.claimed_at) + CANARY_TIMEOUT
+        if state is State.CLAIMED
+        else None,
         error=session.scalar(error),
     )

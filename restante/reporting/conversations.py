@@ -6,7 +6,7 @@ event's public id also serves as a correlation id, for the conversation that thi
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -21,12 +21,12 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, rows
+from restante.inbox.events import failures, lookup
 from restante.inbox.events.answered_by import AnsweredBy, build_answered_by, load_answers
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
 from restante.lifecycle import Status
-from restante.models.inbox import EventCorrelation, EventFailure
+from restante.models.inbox import EventCorrelation
 from restante.permissions.roles import Permission
 from restante.reporting import event_detail
 from restante.storage.clock import database_now
@@ -184,7 +184,7 @@ def load_thread(
     )
     events = [
         event_detail.summarize_event(found, now)
-        for found in rows.load_events(session, ids[:limit], without=CONTENT_COLUMNS).values()
+        for found in lookup.load_events(session, ids[:limit], StoredRow).values()
     ]
     listed_ids = {event.event_id for event in events}
     children: dict[str | None, list[event_detail.EventSummary]] = {}
@@ -215,7 +215,7 @@ class ConversationIds:
         self._named: list[bytes] = []
         if (named_id := decode_id(Prefix.EVENT, correlation_id)) is not None:
             with suppress(NotFound):
-                rows.get_tenant_event(session, tenant_id, named_id, without=CONTENT_COLUMNS)
+                lookup.get_tenant_event(session, tenant_id, named_id, StoredRow)
                 self._named = [named_id]
 
     def first(self, limit: int, *, start: bytes | None = None) -> list[bytes]:
@@ -244,12 +244,14 @@ def _load_messages(
     """Load the events that still exist. Their contents are left out if `rules` is None."""
     if not event_ids:
         return []
-    without = CONTENT_COLUMNS if rules is None else ()
-    events = list(rows.load_events(session, event_ids, without=without).values())
-    contents = {} if rules is None else event_detail.load_contents(session, events, rules)
-    query = select(*failures.LAST_FAILURE_COLUMNS, EventFailure.event_id)
-    failed = session.execute(query.where(EventFailure.event_id.in_(event_ids)))
-    errors = {row.event_id: failures.build_last_failure(row).error for row in failed}
+    events: Sequence[LocatedEvent[StoredRow]]
+    if rules is None:
+        events, contents = list(lookup.load_events(session, event_ids, StoredRow).values()), {}
+    else:
+        events = loaded = list(lookup.load_events(session, event_ids, RowWithPayload).values())
+        contents = event_detail.load_contents(session, loaded, rules)
+    failed = failures.load_last_failures(session, event_ids)
+    errors = {event_id: failure.error for event_id, failure in failed.items()}
     answers, messages = load_answers(session, event_ids), []
     for found in events:
         row, event = found.row, event_detail.summarize_event(found, now)
@@ -265,9 +267,9 @@ def _load_messages(
                 event=event,
                 producer=envelope["producer"],
                 project=envelope["project"],
-                attempts=getattr(row, "attempts", 0),
+                attempts=row.attempts,
                 available_at=row.available_at,
-                started_at=getattr(row, "first_claimed_at", None),
+                started_at=row.first_claimed_at,
                 ended_at=ended_at,
                 archived=found.table == "archived_event",
                 error=error,

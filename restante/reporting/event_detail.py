@@ -21,9 +21,10 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, rows, timeline
+from restante.inbox.events import failures, lookup, timeline
 from restante.inbox.events.answered_by import AnsweredBy, load_answered_by
 from restante.inbox.events.kept_payloads import load_kept_payload, load_kept_payloads
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, RowWithResult, StoredRow
 from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.inbox.state import retention
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
@@ -94,14 +95,14 @@ class EventDetail(EventSummary):
 def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventDetail:
     """Return the metadata of one of the tenant's events, or raise NotFound."""
     admin.require(Permission.EVENTS_READ)
-    found = rows.get_tenant_event(session, admin.tenant_id, event_id)
+    found = lookup.get_tenant_event(session, admin.tenant_id, event_id, RowWithPayload)
     row = found.row
     failure = failures.load_last_failure(session, found.event_id)
     summary = summarize_event(found, database_now(session))
     is_claimed = summary.status is Status.CLAIMED
     is_waiting = summary.status in (Status.SCHEDULED, Status.PENDING)
-    payload, progress = _load_payload(session, found), getattr(row, "progress", None)
-    copy_id, envelope = getattr(row, "republished_as", None), orjson.loads(row.envelope)
+    payload, progress = _load_payload(session, found), row.progress
+    copy_id, envelope = row.republished_as, orjson.loads(row.envelope)
     entries = timeline.load_timeline(session, found.event_id)
     referring = [entry for entry in entries if "reference" in entry]
     if referring and load_redacted_paths(session, admin):
@@ -113,29 +114,29 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         envelope=envelope,
         conversation_id=get_conversation_id(session, found.event_id, envelope),
         max_attempts=row.max_attempts,
-        consumer=getattr(row, "consumer", None) if is_claimed else None,
+        consumer=row.consumer if is_claimed else None,
         available_at=row.available_at,
-        not_before=getattr(row, "not_before", None),
-        first_claimed_at=getattr(row, "first_claimed_at", None),
-        claim_expires_at=getattr(row, "claim_expires_at", None) if is_claimed else None,
+        not_before=row.not_before,
+        first_claimed_at=row.first_claimed_at,
+        claim_expires_at=row.claim_expires_at if is_claimed else None,
         expires_at=row.expires_at,
         waits_until=retention.find_expiry(session, row) if is_waiting else None,
         finished_at=row.finished_at,
-        redriven=bool(getattr(row, "redriven", False)),
-        cancel_requested=bool(getattr(row, "cancel_requested", False)),
+        redriven=row.redriven,
+        cancel_requested=row.cancel_requested,
         archived=found.table == "archived_event",
-        expired_by_retention=getattr(row, "reason", None) == retention.REASON,
+        expired_by_retention=row.reason == retention.REASON,
         republished_as=None if copy_id is None else encode_id(Prefix.EVENT, copy_id),
         erased=timeline.is_erased(session, found.event_id),
         payload_bytes=None if payload is None else len(payload),
-        result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
+        result_bytes=None if (result := row.result) is None else len(result),
         progress_bytes=None if progress is None else len(progress),
         last_error=failure.error,
         overall_outcome=session.scalar(outcome) if failure.error else None,
         has_trace=bool(failure.error and _load_trace(session, found)),
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
-        assigned=bool(getattr(row, "claim_only", False)),
+        assigned=row.claim_only,
         answered_by=load_answered_by(session, found.event_id),
         timeline=entries,
     )
@@ -167,16 +168,16 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
         NotFound: The tenant has no such event.
     """
     admin.require(Permission.EVENTS_READ)
-    found = rows.get_tenant_event(session, admin.tenant_id, event_id)
+    found = lookup.get_tenant_event(session, admin.tenant_id, event_id, RowWithPayload)
     content = load_contents(session, [found], load_redacted_paths(session, admin))[found.event_id]
     trace = _load_trace(session, found)
-    stored = (trace, *(getattr(found.row, name, None) for name in ("result", "progress")))
+    stored = (trace, found.row.result, found.row.progress)
     _audit_read(session, admin, found, content.payload or next(filter(None, stored), None))
     return content if content.rules else replace(content, trace=trace)
 
 
 def load_contents(
-    session: Session, events: Sequence[rows.LocatedEvent], rules: tuple[str, ...]
+    session: Session, events: Sequence[LocatedEvent[RowWithPayload]], rules: tuple[str, ...]
 ) -> dict[bytes, VisibleContent]:
     """Return each event's content after redaction by `rules`, by id. The caller audits the read."""
     completed = [event.event_id for event in events if event.state is State.COMPLETED]
@@ -187,11 +188,11 @@ def load_contents(
     return {e.event_id: _redact(e.row, payloads.get(e.event_id), rules) for e in events}
 
 
-def _redact(row: Any, stored: bytes | None, rules: tuple[str, ...]) -> VisibleContent:
+def _redact(row: RowWithResult, stored: bytes | None, rules: tuple[str, ...]) -> VisibleContent:
     payload = None if stored is None else redact_payload(stored, row.envelope, rules)
     if rules:
         return VisibleContent(payload, None, None, rules)
-    return VisibleContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
+    return VisibleContent(payload, row.result, row.progress)
 
 
 def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -> bytes | None:
@@ -202,7 +203,7 @@ def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -
         PermissionDenied: Redaction rules apply to the administrator.
     """
     admin.require(Permission.EVENTS_READ)
-    found = rows.get_tenant_event(session, admin.tenant_id, event_id)
+    found = lookup.get_tenant_event(session, admin.tenant_id, event_id, RowWithPayload)
     if load_redacted_paths(session, admin):
         admin.require(Permission.PAYLOADS_UNREDACTED)
     payload = _load_payload(session, found)
@@ -212,8 +213,8 @@ def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -
 
 def load_result(session: Session, admin: AdminCaller, event_id: bytes | None) -> bytes | None:
     """Return an event's result without redaction. The caller checks the rules and audits the read."""
-    found = rows.get_tenant_event(session, admin.tenant_id, event_id, without=("payload",))
-    return getattr(found.row, "result", None)
+    found = lookup.get_tenant_event(session, admin.tenant_id, event_id, RowWithResult)
+    return found.row.result
 
 
 def load_provider_messages(
@@ -233,7 +234,7 @@ def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -
     Like a title, the URL needs no audited read, and any redaction rule withholds it.
     """
     raw_id = decode_id(Prefix.EVENT, event_id)
-    found = rows.get_tenant_event(session, admin.tenant_id, raw_id)
+    found = lookup.get_tenant_event(session, admin.tenant_id, raw_id, RowWithPayload)
     is_webhook = orjson.loads(found.row.envelope)["producer"]["kind"] == "source"
     if is_webhook and not load_redacted_paths(session, admin):
         with suppress(orjson.JSONDecodeError):
@@ -246,16 +247,15 @@ def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -
 _WEB_URL = re.compile(r"https?://[\w.:-]{1,100}/[\w./%~-]{1,500}", re.ASCII)
 
 
-def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
+def _load_payload(session: Session, found: LocatedEvent[RowWithPayload]) -> bytes | None:
     """Return an event's payload, which for a completed event exists only if its project keeps it."""
     if found.state is State.COMPLETED:
         return load_kept_payload(session, found.event_id)
     # A scheduled event's row must have a payload, so erasing leaves a JSON null.
-    payload: bytes | None = None if found.row.payload == b"null" else found.row.payload
-    return payload
+    return None if found.row.payload == b"null" else found.row.payload
 
 
-def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
+def _load_trace(session: Session, found: LocatedEvent[StoredRow]) -> str | None:
     query = select(EventFailure.trace).filter_by(event_id=found.event_id)
     return session.scalar(query)
 
@@ -268,14 +268,14 @@ def redact_payload(payload: bytes, envelope: bytes, rules: tuple[str, ...]) -> R
 
 
 def _audit_read(
-    session: Session, admin: AdminCaller, found: rows.LocatedEvent, content: object
+    session: Session, admin: AdminCaller, found: LocatedEvent[StoredRow], content: object
 ) -> None:
     if content is not None:
         target = encode_id(Prefix.EVENT, found.event_id)
         admin.record(session, Action.PAYLOAD_READ, target)
 
 
-def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
+def summarize_event(found: LocatedEvent[StoredRow], now: datetime) -> EventSummary:
     """Return the fields that identify an event, with its status at `now`."""
     envelope = orjson.loads(found.row.envelope)
     return EventSummary(
@@ -284,8 +284,8 @@ def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
         sequence_number=found.sequence_number,
         status=STATUS_BY_STATE[effective_state(found.row, now)],
         type=envelope["type"],
-        attempts=getattr(found.row, "attempts", 0),
-        generation=getattr(found.row, "claim_generation", 0),
+        attempts=found.row.attempts,
+        generation=found.row.claim_generation,
         created_at=datetime.fromisoformat(envelope["created_at"].removesuffix("Z")),
         causation_id=envelope["causation_id"],
     )

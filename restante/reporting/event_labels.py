@@ -12,7 +12,8 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, decode_id
-from restante.inbox.events.rows import iter_envelopes, join_content, select_by_event_id
+from restante.inbox.events.lookup import iter_envelopes
+from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.inbox.events.runs import ClaimReport, load_runs
 from restante.inbox.events.timeline import TimelineKind
 from restante.inbox.events.titles import name_event

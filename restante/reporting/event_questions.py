@@ -11,8 +11,9 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, decode_id
-from restante.inbox.events import rows
+from restante.inbox.events import lookup
 from restante.inbox.events.answered_by import load_answers
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload
 from restante.models.accounts import Client
 from restante.models.inbox import ArchivedEvent, InboxEvent
 from restante.models.questions import Answer
@@ -48,7 +49,7 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
     since, until = map(format_timestamp, (event.first_claimed_at, event.finished_at or now))
     sent_ids = [
         row.event_id
-        for row in rows.iter_envelopes(session, sorted(ids))
+        for row in lookup.iter_envelopes(session, sorted(ids))
         if (envelope := orjson.loads(row.envelope))["producer"]["id"] == event.recipient_id
         and (envelope["causation_id"] or envelope["correlation_id"]) == event.event_id
         and since <= envelope["created_at"] <= until
@@ -63,17 +64,19 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
             .where(table.c.event_id.in_(sent_ids), Client.answered_by_people)
         )
     ]
-    questions = rows.load_events(session, sorted(asked_ids)[-MAX_QUESTIONS:])
+    questions = lookup.load_events(session, sorted(asked_ids)[-MAX_QUESTIONS:], RowWithPayload)
     answers = load_answers(session, list(questions))
     return [_build_question(found, answers.get(id_), now) for id_, found in questions.items()]
 
 
 def _build_question(
-    found: rows.LocatedEvent, answer: Answer | None, now: datetime
+    found: LocatedEvent[RowWithPayload], answer: Answer | None, now: datetime
 ) -> AskedQuestion:
     summary, row = summarize_event(found, now), found.row
     if answer is None or row.result is None:
-        text = row.payload and parse_question(row.payload, orjson.loads(row.envelope)).summary
+        text = (
+            parse_question(row.payload, orjson.loads(row.envelope)).summary if row.payload else None
+        )
         return AskedQuestion(summary, text, None, None)
     value = None if answer.decision == "accept" else row.result.partition(b',"value":')[2][:-1]
     return AskedQuestion(summary, answer.summary, answer, decode_string(value))

@@ -16,12 +16,10 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.inbox.events import indexes
-from restante.inbox.events.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.events.publication import hash_key
 from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
 from restante.models.inbox import (
-    EventContent,
     EventCopy,
     EventCorrelation,
     EventFailure,
@@ -36,7 +34,13 @@ from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter, EventKey
-from restante.reporting.inbox_events import ListedEvent, build_event
+from restante.reporting.inbox_events import (
+    INBOX_COLUMNS,
+    SCHEDULED_COLUMNS,
+    ListedEvent,
+    ListedRow,
+    build_event,
+)
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
@@ -263,14 +267,11 @@ def load_events(
         return []
     table, query = InboxEvent.__table__, _EVENTS
     if filters.status is Status.SCHEDULED:
-        table, query = (
-            ScheduledEvent.__table__,
-            without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS),
-        )
+        table, query = ScheduledEvent.__table__, select(*SCHEDULED_COLUMNS)
     listed = table.c.event_id.in_([key.event_id for key in keys])
-    rows = {row.event_id: row for row in session.execute(query.where(listed))}
+    rows = {row.event_id: ListedRow(*row) for row in session.execute(query.where(listed))}
     now = database_now(session)
     return [build_event(row, now) for key in keys if (row := rows.get(key.event_id))]
 
 
-_EVENTS = join_content(select_by_event_id(InboxEvent.__table__, EventContent.envelope))
+_EVENTS = join_content(select_by_event_id(*INBOX_COLUMNS))

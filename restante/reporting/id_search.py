@@ -12,8 +12,10 @@ from sqlalchemy.orm import QueryableAttribute, Session
 from restante.accounts.admin import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.events.page_size import CONTENT_COLUMNS
-from restante.inbox.events.rows import get_tenant_event
+from restante.inbox.events.lookup import (
+    StoredRow,
+    get_tenant_event,
+)
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.accounts import Client, PrincipalKind, Project, Tenant
 from restante.models.audit import AuditEntry
@@ -119,7 +121,7 @@ def locate(session: Session, admin: AdminCaller, prefix: Prefix, raw_id: bytes) 
     admin.require(Permission.EVENTS_READ)
     if prefix is Prefix.EVENT:
         with suppress(NotFound):
-            get_tenant_event(session, admin.tenant_id, raw_id, without=CONTENT_COLUMNS)
+            get_tenant_event(session, admin.tenant_id, raw_id, StoredRow)
             return Location(prefix, encode_id(prefix, raw_id))
     for lookup in _LOOKUPS.get(prefix, ()):
         query = lookup.query.where(lookup.key == raw_id, lookup.tenant == admin.tenant_id)

@@ -14,9 +14,9 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import indexes
-from restante.inbox.events.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.events.rows import join_content, select_by_pk
-from restante.inbox.leasing.claim_id import claimed_by
+from restante.inbox.events.lookup import StoredRow, stored_columns
+from restante.inbox.events.rows import INBOX_TABLES, join_content, select_by_pk
+from restante.inbox.leasing.live_claims import claimed_by
 from restante.lifecycle import (
     FINAL_STATUSES,
     STATUS_BY_STATE,
@@ -28,7 +28,6 @@ from restante.lifecycle import (
 )
 from restante.models.accounts import Client, Project
 from restante.models.inbox import (
-    EventContent,
     Inbox,
     InboxEvent,
     LeaseEntry,
@@ -74,6 +73,18 @@ class ListedEvent:
     available_at: datetime
     retry_at: datetime | None
     expires_at: datetime | None
+
+
+@dataclass(slots=True, eq=False)
+class ListedRow(StoredRow):
+    """An event with the columns by which lists are filtered."""
+
+    type: str
+    sender: str
+
+
+INBOX_COLUMNS = stored_columns(ListedRow, *INBOX_TABLES)
+SCHEDULED_COLUMNS = stored_columns(ListedRow, ScheduledEvent.__table__)
 
 
 class _Range(NamedTuple):
@@ -127,8 +138,8 @@ def list_events(
     if only_delayed:
         states = [State.DELAYED]
     page = _Range(agent.id, newest_first, limit + 1)
-    numbered: Sequence[Any] = []
-    unnumbered: Sequence[Any] = []
+    numbered: list[ListedRow] = []
+    unnumbered: list[ListedRow] = []
     if not isinstance(after, list) or newest_first:
         part = page._replace(after=after if isinstance(after, int) else None)
         numbered = _load_events(session, part, _list_numbers(session, states, part))
@@ -141,8 +152,8 @@ def list_events(
     return found.map(lambda row: build_event(row, now))
 
 
-def _get_position(row: Any) -> Any:
-    return getattr(row, "sequence_number", [row.due_at, row.event_id])
+def _get_position(row: ListedRow) -> Any:
+    return row.sequence_number or [row.due_at, row.event_id]
 
 
 def list_leases(
@@ -234,21 +245,19 @@ def _list_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
     return session.scalars(page.read(query, number)).all()
 
 
-def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> Sequence[Any]:
+def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> list[ListedRow]:
     if not numbers:
         return []
-    query = join_content(select_by_pk(InboxEvent.__table__, EventContent.envelope)).where(
+    query = join_content(select_by_pk(*INBOX_COLUMNS)).where(
         InboxEvent.recipient_id == page.recipient_id, _NUMBER.in_(numbers)
     )
-    return session.execute(page.read(query, _NUMBER)).all()
+    return [ListedRow(*row) for row in session.execute(page.read(query, _NUMBER))]
 
 
-def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> Sequence[Any]:
+def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> list[ListedRow]:
     """Load scheduled events, or those that were cancelled while they were scheduled."""
     due_at, event_id = ScheduledEvent.due_at, ScheduledEvent.event_id
-    query = without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS).where(
-        ScheduledEvent.recipient_id == page.recipient_id
-    )
+    query = select(*SCHEDULED_COLUMNS).where(ScheduledEvent.recipient_id == page.recipient_id)
     if Status.SCHEDULED in statuses:
         query = page.read(query.where(due_at.is_not(None)), due_at, event_id)
     elif Status.CANCELLED in statuses:
@@ -261,15 +270,15 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> S
             at = datetime.fromisoformat(page.after[0])
             is_next = or_(page.follows(due_at, at), and_(due_at == at, is_next))
         query = query.where(is_next)
-    return session.execute(query).all()
+    return [ListedRow(*row) for row in session.execute(query)]
 
 
-def build_event(row: Any, now: datetime) -> ListedEvent:
-    """Build an event from a row of `agent_inbox`, or of `scheduled_event` with fewer columns."""
+def build_event(row: ListedRow, now: datetime) -> ListedEvent:
+    """Return an event as a list shows it at `now`."""
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
     is_claimed = state is State.CLAIMED
-    key = EventKey(row.available_at, row.event_id, getattr(row, "sequence_number", None))
+    key = EventKey(row.available_at, row.event_id, row.sequence_number or None)
     return ListedEvent(
         key=key,
         event_id=encode_id(Prefix.EVENT, row.event_id),
@@ -281,9 +290,9 @@ def build_event(row: Any, now: datetime) -> ListedEvent:
         sender=row.sender,
         ordering_key=envelope["ordering_key"],
         correlation_id=envelope["correlation_id"],
-        attempts=getattr(row, "attempts", 0),
+        attempts=row.attempts,
         max_attempts=row.max_attempts,
-        generation=getattr(row, "claim_generation", 0),
+        generation=row.claim_generation,
         consumer=row.consumer if is_claimed else None,
         cancel_requested=is_claimed and bool(row.cancel_requested),
         claimed_at=row.claimed_at if is_claimed else None,

@@ -14,10 +14,11 @@ from restante.accounts.clients import load_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
-from restante.inbox.events import failures, rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import failures, lookup
+from restante.inbox.events.lookup import StoredRow
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, OrderingKey
+from restante.models.types import not_null
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import load_enabled_answerers
 from restante.reporting.event_detail import EventSummary, summarize_event
@@ -58,7 +59,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
             producer = orjson.loads(event.envelope)["producer"]
             details.may_be_loop = producer["kind"] == PrincipalKind.SOURCE
         case WaitReason.ANSWER:
-            question = rows.get_event(session, event.question_id, without=CONTENT_COLUMNS)
+            question = lookup.get_event(session, not_null(event.question_id), StoredRow)
             details.other = summarize_event(question, wait.facts.summary.now)
             details.asked = load_agent(session, tenant_id, question.recipient_id)
         case WaitReason.PERSON | WaitReason.ACCESS if agent.answered_by_people:
@@ -68,7 +69,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
             if error and error["at"] >= format_timestamp(event.claimed_at):
                 details.error = error
         case WaitReason.ORDERING_KEY if head_id := _find_head(session, event):
-            head = rows.get_event(session, head_id, without=CONTENT_COLUMNS)
+            head = lookup.get_event(session, head_id, StoredRow)
             details.other = summarize_event(head, wait.facts.summary.now)
         case WaitReason.ACCESS | WaitReason.AGENT:
             projects = load_projects(session, tenant_id).values()
@@ -86,7 +87,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
     return details
 
 
-def _find_head(session: Session, event: Any) -> bytes | None:
+def _find_head(session: Session, event: StoredRow) -> bytes | None:
     head = select(OrderingKey.head_sequence).filter_by(
         recipient_id=event.recipient_id, project_id=event.project_id, key_hash=event.key_hash
     )

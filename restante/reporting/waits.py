@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum, auto
-from typing import Any
 
 from sqlalchemy import bindparam, case, func, select
 from sqlalchemy.orm import Session
@@ -23,8 +22,8 @@ from restante.callbacks.scheduler import (
     load_active_agents,
 )
 from restante.ids import Prefix, parse_id
-from restante.inbox.events import indexes, rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.events import indexes, lookup, rows
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.reading.receipts import Receipt, get_receipt
 from restante.inbox.reading.summary import InboxSummary, SummaryQuery, refresh_summaries
 from restante.inbox.state.outages import MAX_REPORT_GAP
@@ -101,18 +100,17 @@ class Wait:
 
     reason: WaitReason
     facts: InboxFacts
-    first: Any
+    first: StoredRow
     count: int = 1
 
     @property
     def since(self) -> datetime:
         """When the first event became available or got its answer, or when its delay will end."""
-        moment: datetime = getattr(self.first, "not_before", None) or self.first.available_at
-        return moment
+        return self.first.not_before or self.first.available_at
 
 
-def decide_reason(event: Any, facts: InboxFacts) -> WaitReason | None:
-    """Return the first reason that applies to a row of any event table, or None if it does not wait."""
+def decide_reason(event: StoredRow, facts: InboxFacts) -> WaitReason | None:
+    """Return the first reason that applies to an event, or None if it does not wait."""
     agent, summary = facts.agent, facts.summary
     state, hook = effective_state(event, summary.now), facts.access.callbacks.get(event.project_id)
     if state not in (State.SCHEDULED, *PENDING_STATES):
@@ -147,7 +145,7 @@ def get_receipt_with_reason(session: Session, producer: Principal, event_id: byt
 
 def find_wait(session: Session, tenant_id: bytes, event_id: bytes) -> Wait | None:
     """Return why one of a tenant's events waits, or None if it is not scheduled or pending."""
-    event = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
+    event = lookup.get_event(session, event_id, StoredRow)
     (facts,) = _load_facts(session, tenant_id, [load_agent(session, tenant_id, event.recipient_id)])
     reason = decide_reason(event.row, facts)
     return None if reason is None else Wait(reason, facts, event.row)
@@ -172,9 +170,10 @@ def list_waits(
         strict=True,
     ):
         by_reason = dict[WaitReason, Wait]()
-        groups = [(row, row.events) for row in sorted(pending, key=lambda r: r.sequence_number)]
+        in_order = sorted(pending, key=lambda row: row.sequence_number)
+        groups = [(StoredRow(*columns), count) for *columns, count in in_order]
         if count := item.counts[Status.SCHEDULED]:
-            groups += [(row, count) for row in scheduled]
+            groups += [(StoredRow(*row), count) for row in scheduled]
         for row, count in groups:
             if reason := decide_reason(row, facts):
                 by_reason.setdefault(reason, Wait(reason, facts, row, 0)).count += count
@@ -248,14 +247,15 @@ _GROUPS = (
 )
 # The oldest event stands for all others with the same project, state and kind of delay.
 _PENDING_GROUPS = RepeatedSelect(
-    rows.select_by_pk(InboxEvent.__table__, _GROUPS.c.events)
-    .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-    .join_from(_GROUPS, InboxEvent, _EVENT.sequence_number == _GROUPS.c.number)
-    .where(_EVENT.recipient_id == bindparam("recipient"))
+    rows.join_content(
+        rows.select_by_pk(*lookup.stored_columns(StoredRow, *rows.INBOX_TABLES), _GROUPS.c.events)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join_from(_GROUPS, InboxEvent, _EVENT.sequence_number == _GROUPS.c.number)
+    ).where(_EVENT.recipient_id == bindparam("recipient"))
 )
 _NEXT_SCHEDULED = RepeatedSelect(
-    without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS)
-    .filter_by(recipient_id=bindparam("recipient"))
+    select(*lookup.stored_columns(StoredRow, ScheduledEvent.__table__))
+    .where(ScheduledEvent.recipient_id == bindparam("recipient"))
     .where(ScheduledEvent.due_at.is_not(None))
     .order_by(ScheduledEvent.due_at)
     .limit(1)

@@ -7,8 +7,9 @@ See docs/explanation/decisions.md#precompile-frequent-statements.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property, partial
+from itertools import starmap
 from typing import Any, Generic, TypeVar, overload
 
 from sqlalchemy import CompoundSelect, Connection, TypeDecorator, UpdateBase
@@ -28,7 +29,7 @@ MAX_DELETE_KEYS = 500
 Values = Mapping[str, Any]
 
 
-RowT_co = TypeVar("RowT_co", bound=tuple[Any, ...], covariant=True)
+RowT_co = TypeVar("RowT_co", covariant=True)
 
 
 class CompiledStatement(Generic[RowT_co]):
@@ -36,7 +37,7 @@ class CompiledStatement(Generic[RowT_co]):
 
     Args:
         core: The SELECT or UPDATE.
-        row_type: The `NamedTuple` for the rows of a SELECT. Without it, rows are plain tuples.
+        row_type: The named tuple or dataclass for a SELECT's rows. The default is a plain tuple.
 
     Raises:
         TypeError: The fields of `row_type` differ from the selected columns in name or order, or a
@@ -65,23 +66,20 @@ class CompiledStatement(Generic[RowT_co]):
         self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
         if row_type is not None and not isinstance(core, UpdateBase):
             columns = tuple(core.selected_columns.keys())
-            if columns != row_type._fields:
+            if columns != row_type.__match_args__:
                 raise TypeError(
-                    f"{row_type.__name__} has the fields {row_type._fields}, "
+                    f"{row_type.__name__} has the fields {row_type.__match_args__}, "
                     f"but the statement selects {columns}."
                 )
-        # `tuple.__new__` skips the named tuple's constructor, which is written in Python.
-        self._make_row: Callable[[Iterable[Any]], RowT_co] = partial(
-            tuple.__new__, row_type or tuple
-        )
+        self._make_row: Callable[..., RowT_co] = row_type or (lambda *values: values)
 
     def rows(self, session: Session, values: Values) -> Sequence[RowT_co]:
         """Execute a SELECT and return its rows."""
         connection = get_connection(session)
         if connection.dialect.name == "sqlite":
-            return list(map(self._make_row, self._sqlite.run(connection, values)))
+            return list(starmap(self._make_row, self._sqlite.run(connection, values)))
         (result,) = _execute(session, connection, [self._render(connection, values)])
-        return list(map(self._make_row, result.rows))
+        return list(starmap(self._make_row, result.rows))
 
     def rows_for_each(
         self, session: Session, value_sets: Sequence[Values]
@@ -91,7 +89,7 @@ class CompiledStatement(Generic[RowT_co]):
             return [self.rows(session, values) for values in value_sets]
         connection = get_connection(session)
         results = _execute(session, connection, [self._render(connection, v) for v in value_sets])
-        return [list(map(self._make_row, result.rows)) for result in results]
+        return [list(starmap(self._make_row, result.rows)) for result in results]
 
     def first(self, session: Session, values: Values) -> RowT_co | None:
         """Execute a SELECT and return its first row, or None."""
@@ -117,7 +115,7 @@ class CompiledStatement(Generic[RowT_co]):
         if isinstance(session, DeliverySession) and connection.dialect.name != "sqlite":
             session.defer_read(
                 self._render(connection, values),
-                lambda rows: on_rows(list(map(self._make_row, rows))),
+                lambda rows: on_rows(list(starmap(self._make_row, rows))),
             )
         else:
             on_rows(self.rows(session, values))
@@ -128,7 +126,7 @@ class CompiledStatement(Generic[RowT_co]):
         if connection.dialect.name == "sqlite" or not value_sets:
             return [row for values in value_sets for row in self.rows(session, values)]
         results = _execute(session, connection, self._render_merged(connection, value_sets))
-        return [self._make_row(row) for result in results for row in result.rows]
+        return [self._make_row(*row) for result in results for row in result.rows]
 
     def defer_merged(self, session: Session, value_sets: Sequence[Values]) -> None:
         """Do the work of one `defer` for each set of values, in a single statement.

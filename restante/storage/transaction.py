@@ -8,7 +8,7 @@ the idempotency key, inbox rows, ordering-key rows, event rows by (recipient, se
 rows, and finally the audit chains. A first attempt may lock out of order, but then it must not wait,
 because that could deadlock. Operations check `retry_count(session)`, and on a retry they take their
 locks in order and wait for them. The exception is a follow-up event, such as a delivery report, which
-may wait for its inbox late (see `inbox.reports`).
+may wait for its inbox late (see `inbox.state.reports`).
 
 A claim locks its agent's throttle after the tasks that its settlements have changed, and before the
 tasks of the events that it takes. These cannot be the same task in two transactions, because ending

@@ -22,7 +22,7 @@ from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.json_text import iter_members
-from restante.inbox.leasing.lookup import get_claim
+from restante.inbox.leasing.live_claims import get_claim
 from restante.inbox.reading.receipts import get_receipt_with_cause
 from restante.inbox.state import reports
 

@@ -9,39 +9,14 @@ supplies the other fields. The payload is inserted byte for byte.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
-from functools import lru_cache
-from typing import Protocol
 
 import orjson
 from sqlalchemy import ColumnElement, SQLColumnExpression, func
 
-from restante.ids import Prefix
-from restante.lifecycle import STATUS_BY_STATE, State
+from restante.ids import Prefix, encode_id
+from restante.inbox.events.json_text import embed_json
+from restante.lifecycle import STATUS_BY_STATE, EventRow, State
 from restante.storage.clock import format_timestamp
-
-
-class SerializableEventRow(Protocol):
-    """An event in any state. `not_before` is read only if the event is delayed."""
-
-    @property
-    def event_id(self) -> bytes: ...
-    @property
-    def sequence_number(self) -> int | None: ...
-    @property
-    def attempts(self) -> int: ...
-    @property
-    def max_attempts(self) -> int: ...
-    @property
-    def ordering_sequence(self) -> int | None: ...
-    @property
-    def available_at(self) -> datetime: ...
-    @property
-    def expires_at(self) -> datetime | None: ...
-    @property
-    def redriven(self) -> bool: ...
-    @property
-    def not_before(self) -> datetime | None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +24,7 @@ class EventOptions:
     """An event's backoff (see `retries`) and delivery report options. Readers do not see them.
 
     `parent_id` is the event that a turn settled, if the hops come from it and not from the event
-    that `causation_id` names. With `has_asker`, that event waits for this one (see `asks`).
+    that `causation_id` names. With `has_asker`, that event waits for this one (see `saved_questions`).
     `facts` tells a repetition from a change (see `publishing.supersede`).
 
     Only `awaited` changes after publishing. It is set once a request has waited for the outcome.
@@ -117,57 +92,29 @@ def has_field(envelope: SQLColumnExpression[bytes], name: str, value: str) -> Co
     return func.instr(envelope, orjson.dumps({name: value})[1:-1]) > 0
 
 
-def serialize_event(
-    row: SerializableEventRow,
-    envelope: bytes,
-    payload: bytes | None,
-    *,
-    status: State,
-    attempts: int | None = None,
-    extra_fields: bytes = b"",
-) -> bytes:
-    """Serialise an event as a JSON object.
+def build_event_fields(row: EventRow, envelope: bytes, state: State) -> dict[str, object]:
+    """Return the fields that an event has in every response, except for its payload.
 
     Args:
         row: The event's row.
         envelope: The stored envelope.
-        payload: The stored payload, or None to send null.
-        status: The event's effective state.
-        attempts: Overrides the row's value.
-        extra_fields: Further JSON fields, each preceded by a comma.
+        state: The event's effective state.
     """
-    return _EVENT_TEMPLATE % (
-        row.event_id.hex().encode(),
-        _number_json(row.sequence_number),
-        STATUS_BY_STATE[status].encode(),
-        row.attempts if attempts is None else attempts,
-        row.max_attempts,
-        _number_json(row.ordering_sequence),
-        timestamp_json(row.available_at),
-        timestamp_json(row.not_before) if status is State.DELAYED else b"null",
-        timestamp_json(row.expires_at),
-        b"true" if row.redriven else b"false",
-        extra_fields,
-        envelope[1:-1],
-        b"null" if payload is None else payload,
-    )
+    return {
+        "event_id": encode_id(Prefix.EVENT, row.event_id),
+        "sequence_number": row.sequence_number or None,
+        "status": STATUS_BY_STATE[state],
+        "attempts": row.attempts,
+        "max_attempts": row.max_attempts,
+        "ordering_sequence": row.ordering_sequence,
+        "available_at": format_timestamp(row.available_at),
+        "not_before": format_timestamp(row.not_before) if state is State.DELAYED else None,
+        "expires_at": format_timestamp(row.expires_at),
+        "redriven": bool(row.redriven),
+        **orjson.loads(envelope),
+    }
 
 
-def _number_json(value: int | None) -> bytes:
-    return b"null" if value is None else b"%d" % value
-
-
-@lru_cache(maxsize=256)
-def timestamp_json(moment: datetime | None) -> bytes:
-    """Format a time as a JSON string, or None as null."""
-    return orjson.dumps(format_timestamp(moment))
-
-
-# Filling in a template is three times as fast as orjson, and none of the values needs escaping.
-_EVENT_TEMPLATE = (
-    b'{"event_id":"'
-    + Prefix.EVENT.encode()
-    + b'_%b","sequence_number":%b,"status":"%b","attempts":%d,"max_attempts":%d,'
-    b'"ordering_sequence":%b,"available_at":%b,"not_before":%b,"expires_at":%b,"redriven":%b%b,%b,'
-    b'"payload":%b}'
-)
+def serialize_event(fields: dict[str, object], payload: bytes | None) -> bytes:
+    """Serialise an event's fields as a JSON object, followed by its stored payload or by null."""
+    return orjson.dumps(fields | {"payload": embed_json(payload)})

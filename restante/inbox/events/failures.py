@@ -229,12 +229,28 @@ class LastFailure:
 
 def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
     """Load an event's last failure. All fields are None if it never failed."""
-    row = session.execute(_LAST_FAILURE, {"event": event_id}).first()
-    return LastFailure() if row is None else build_last_failure(row)
+    return load_last_failures(session, [event_id]).get(event_id, LastFailure())
 
 
-def build_last_failure(row: Any) -> LastFailure:
-    """Describe a row that has the `LAST_FAILURE_COLUMNS`."""
+def load_last_failures(session: Session, event_ids: Sequence[bytes]) -> dict[bytes, LastFailure]:
+    """Load the last failures of those events that have failed, by event id."""
+    found = session.execute(_LAST_FAILURES, {"events": event_ids})
+    return {row.event_id: _build_last_failure(_FailureRow(*row)) for row in found}
+
+
+class _FailureRow(NamedTuple):
+    event_id: bytes
+    code: str
+    message: str
+    outcome: str
+    failed_at: datetime
+    attempt: int
+    quarantine_reason: str | None
+    failure_signature: str
+    superseded_by: bytes | None
+
+
+def _build_last_failure(row: _FailureRow) -> LastFailure:
     error = {
         "code": row.code,
         "message": row.message,
@@ -256,18 +272,7 @@ OVERALL_OUTCOME = case(
 )
 """The last failure's outcome, or `earlier` if only an earlier attempt may have had an effect."""
 
-_LAST_FAILURE = select(
-    EventFailure.code,
-    EventFailure.message,
-    EventFailure.outcome,
-    EventFailure.failed_at,
-    EventFailure.attempt,
-    EventFailure.quarantine_reason,
-    EventFailure.failure_signature,
-    EventFailure.superseded_by,
-).where(EventFailure.event_id == bindparam("event"))
-LAST_FAILURE_COLUMNS = tuple(_LAST_FAILURE.selected_columns)
-_FIND_FAILURES = select(EventFailure.event_id).where(
-    EventFailure.event_id.in_(bindparam("events", expanding=True))
-)
+_IS_LISTED = EventFailure.event_id.in_(bindparam("events", expanding=True))
+_LAST_FAILURES = select(*EventFailure.__table__.c[_FailureRow._fields]).where(_IS_LISTED)
+_FIND_FAILURES = select(EventFailure.event_id).where(_IS_LISTED)
 _UPDATE_FAILURE = update(EventFailure).where(EventFailure.event_id == bindparam("event"))

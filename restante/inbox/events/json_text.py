@@ -76,6 +76,11 @@ def count_values(text: bytes) -> int:
     return len(text) - len(text.translate(None, b",[{"))
 
 
+def embed_json(text: bytes | None) -> orjson.Fragment | None:
+    """Wrap stored JSON text, so that `orjson.dumps` copies it byte for byte. None stays None."""
+    return None if text is None else orjson.Fragment(text)
+
+
 def parse_exactly(text: bytes) -> Any:
     """Parse JSON text. Each number becomes an `orjson.Fragment`, which keeps all its digits."""
     return json.loads(text, parse_int=orjson.Fragment, parse_float=orjson.Fragment)

@@ -14,7 +14,7 @@ from sqlalchemy import bindparam, insert, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events.rows import IS_LISTED, join_content, select_by_pk
-from restante.lifecycle import LockedEvent
+from restante.lifecycle import EventRow
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload
 from restante.models.types import Instant
 from restante.permissions.principal import Principal
@@ -25,7 +25,7 @@ from restante.storage.statements import CompiledStatement
 
 
 def keep_payloads(
-    session: Session, agent: Principal, events: Iterable[LockedEvent], now: datetime
+    session: Session, agent: Principal, events: Iterable[EventRow], now: datetime
 ) -> None:
     """Copy the payloads of an agent's locked events before they are dropped. It adds no round trip."""
     seconds = {p.id: p.keep_payload_seconds for p in agent.allowed_projects(ScopeAction.CLAIM)}

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS
 from restante.inbox.events.timeline import TimelineKind
-from restante.lifecycle import LockedEvent
+from restante.lifecycle import EventRow
 from restante.models.inbox import EventHistory, LeaseLapse
 from restante.models.types import not_null
 from restante.storage.loading import change_rows, insert_many
@@ -48,13 +48,13 @@ class Lapse(NamedTuple):
     returned: bool = False
 
 
-def can_resume(row: LockedEvent) -> bool:
+def can_resume(row: EventRow) -> bool:
     """Return whether a claimed event's holder may undo its lapse. A claim that hangs must end."""
     leased = not_null(row.due_at) - not_null(row.claimed_at)
     return row.claim_ref is not None and leased.total_seconds() < MAX_CLAIM_SECONDS
 
 
-def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now: datetime) -> None:
+def add_lapses(session: Session, events: Iterable[tuple[EventRow, bool]], now: datetime) -> None:
     """Record the lapses of claimed events, each with whether its quarantine is reported later."""
     latest = now + REPORT_DELAY
     values = [

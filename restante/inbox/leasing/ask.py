@@ -1,7 +1,7 @@
 """Release an event with a question, so that it waits for the answer without a lease.
 
 Both inboxes are locked first, in ascending order. Two agents that ask each other therefore take
-turns. `inbox.asks` describes what is stored, and the lock order at the end of the wait.
+turns. `saved_questions` describes what is stored, and the lock order at the end of the wait.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from restante.errors import RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Publication
 from restante.inbox.leasing import fence
 from restante.inbox.leasing.settle import Release, SettleResult, settle_one
@@ -44,7 +45,7 @@ def ask_and_wait(
         RestanteError: An error of `settle_one` or `publish`. The caller must roll back.
     """
     agent.require_any(ScopeAction.CLAIM)
-    event = fence.get_own_event(session, agent, release.event_id)
+    event = fence.get_own_event(session, agent, release.event_id, StoredRow)
     now = database_now(session)
     if event.state is not State.CLAIMED or check_fence(event.row, release.claim_generation, now):
         return settle_one(session, agent, release, replay=replay)

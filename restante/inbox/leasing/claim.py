@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -22,7 +21,13 @@ from restante.inbox.events.rows import is_listed
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.leasing import claim_id as claim_ids
 from restante.inbox.leasing.claim_order import ClaimQuery, lock_last, lock_next
+from restante.inbox.leasing.claimed_event import (
+    SAVED_COLUMNS,
+    ClaimedContent,
+    serialize_claimed_event,
+)
 from restante.inbox.leasing.in_flight import summarize_for_claims
+from restante.inbox.leasing.live_claims import load_live_events
 from restante.inbox.leasing.prefetch import trim_prefetched
 from restante.inbox.reading.summary import (
     COUNT_CAP,
@@ -33,7 +38,7 @@ from restante.inbox.reading.summary import (
 )
 from restante.inbox.state.transitions import Change, NewLease, change_states
 from restante.instrumentation import EngineMetric, record_metric
-from restante.lifecycle import LockedEvent, State, Trigger, has_passed
+from restante.lifecycle import EventRow, State, Trigger, has_passed
 from restante.models.inbox import EventContent
 from restante.notifications.notify import notify
 from restante.permissions.principal import AnsweredByPeople, CachedProject, Principal
@@ -58,7 +63,7 @@ class ClaimOptions:
             last `PROBE_CANDIDATES` events, so that no run of bad events can hide all others.
         choose: A function that picks the events to take from the locked candidates.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
-        resumable: The worker resumes its leases if they lapse (see `inbox.lapses`).
+        resumable: The worker resumes its leases if they lapse (see `events.lapses`).
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
         traceparent: The trace of the claim. It is recorded in each event's timeline.
         count_cap: The number up to which the remaining claimable events are counted.
@@ -68,7 +73,7 @@ class ClaimOptions:
     limit: int = 10
     prefetch: int = 0
     probe: bool = False
-    choose: Callable[[Sequence[LockedEvent]], Sequence[LockedEvent]] | None = None
+    choose: Callable[[Sequence[EventRow]], Sequence[EventRow]] | None = None
     lease_seconds: int = 60
     consumer: str | None = None
     claim_id: str | None = None
@@ -110,7 +115,7 @@ class Claim:
         self.request = request
         self.id = claim_ids.ClaimId.from_request(request.claim_id, request.consumer)
         self.key: claim_ids.ClaimKey = agent.id, self.id.ref
-        self.events: Sequence[LockedEvent] = ()
+        self.events: Sequence[EventRow] = ()
         self.result = ClaimResult()
 
     def lease_end(self, now: datetime) -> datetime:
@@ -132,7 +137,7 @@ class _Inbox:
     summary: InboxSummary
     claims: list[Claim]
     admitted: list[Claim] = field(default_factory=list)
-    locked: Sequence[LockedEvent] | None = None
+    locked: Sequence[EventRow] | None = None
     taken: int = 0
 
     @property
@@ -251,7 +256,7 @@ def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
                 result.error = error
                 continue
             if request.claim_id is not None and (item.key in repeats or item.id.is_generated):
-                result.events = claim_ids.load_live_events(
+                result.events = load_live_events(
                     session, inbox.agent_id, request.projects, summary.now, claim_ref=item.id.ref
                 )
                 result.spent = not result.events
@@ -331,7 +336,7 @@ def _record_empty_claims(session: Session, inbox: _Inbox) -> None:
         record_metric(session, EngineMetric.CLAIMED_NOTHING)
 
 
-def _fit_page(session: Session, agent_id: bytes, rows: Sequence[LockedEvent]) -> list[LockedEvent]:
+def _fit_page(session: Session, agent_id: bytes, rows: Sequence[EventRow]) -> list[EventRow]:
     """Return the first events that fit into one response."""
     page = fit_page(rows, lambda row: row.payload_bytes)
     # Only an event that was claimed before can have progress or an answer.
@@ -364,15 +369,14 @@ def _serialize_events(session: Session, claims: Sequence[Claim], now: datetime) 
         {"recipient": item.agent.id, "numbers": as_range([e.sequence_number for e in item.events])}
         for item in claims
     ]
-    is_repeat = any([row.first_claimed_at for item in claims for row in item.events])  # noqa: C419 - Faster.
     contents = {
         (content.recipient_id, content.sequence_number): content
-        for content in (_CONTENT if is_repeat else _FIRST_CONTENT).rows_merged(session, listed)
+        for content in _CONTENT.rows_merged(session, listed)
     }
     for item in claims:
         lease_end = item.lease_end(now)
         item.result.events = [
-            claim_ids.serialize_claimed_event(
+            serialize_claimed_event(
                 row,
                 contents[row.recipient_id, row.sequence_number],
                 generation=row.claim_generation + 1,
@@ -406,25 +410,11 @@ def _complete_results(session: Session, inbox: _Inbox) -> None:
         result.next_poll_ms = next_poll_ms(session, inbox.agent_id, summary, has_events=has_events)
 
 
-class _FirstContent(NamedTuple):
-    """The `ClaimedContent` of a first claim, for which nothing can have been saved."""
-
-    recipient_id: bytes
-    sequence_number: int
-    envelope: bytes
-    payload: bytes | None
-    progress = question = answer = None  # type: ignore[misc]
-
-
-def _compile_content(row_type: Any) -> CompiledStatement[claim_ids.ClaimedContent]:
-    return CompiledStatement(
-        select(*EventContent.__table__.c[row_type._fields]).where(*_IS_LISTED), row_type
-    )
-
-
 _IS_LISTED = is_listed(EventContent.__table__)
-_CONTENT, _FIRST_CONTENT = map(_compile_content, (claim_ids.ClaimedContent, _FirstContent))
-_SAVED_BYTES = stored_size(*claim_ids.SAVED_COLUMNS) - ITEM_OVERHEAD_BYTES
+_CONTENT = CompiledStatement(
+    select(*EventContent.__table__.c[ClaimedContent._fields]).where(*_IS_LISTED), ClaimedContent
+)
+_SAVED_BYTES = stored_size(*SAVED_COLUMNS) - ITEM_OVERHEAD_BYTES
 _SAVED_SIZES = CompiledStatement(
     select(EventContent.sequence_number, _SAVED_BYTES).where(*_IS_LISTED)
 )

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
@@ -17,12 +19,12 @@ from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
-from restante.inbox.events.rows import IS_LISTED, select_by_pk
-from restante.inbox.state import locks
-from restante.lifecycle import LockedEvent, State
+from restante.inbox.events.rows import IS_LISTED, columns_of, select_by_pk
+from restante.lifecycle import EventRow, State
 from restante.models.inbox import InboxEvent, QueueEntry
 from restante.models.types import AnySelect
 from restante.permissions.principal import CachedProject
+from restante.storage.clock import utc_now
 from restante.storage.statements import CompiledStatement
 
 SPARE_CANDIDATES = 16
@@ -41,6 +43,17 @@ class ClaimCandidateRow(NamedTuple):
     sequence_number: int
 
 
+@dataclass(slots=True, eq=False)
+class ClaimableRow(EventRow):
+    """A locked event, and the database's time at the start of the statement that locked it.
+
+    Its content is not locked. A request that waits for the event's outcome writes to that row, and
+    must not make claims skip the event.
+    """
+
+    read_at: datetime
+
+
 class ClaimQuery(NamedTuple):
     """An inbox, the projects to claim from and the maximum number of events."""
 
@@ -51,7 +64,7 @@ class ClaimQuery(NamedTuple):
 
 def lock_next(
     session: Session, queries: Sequence[ClaimQuery]
-) -> dict[bytes, Sequence[LockedEvent]]:
+) -> dict[bytes, Sequence[ClaimableRow]]:
     """Lock the next claimable events that no other transaction holds, without waiting.
 
     Each query is for a different inbox. All queries for a single project share one round trip.
@@ -75,8 +88,8 @@ def lock_next(
 
 
 def lock_last(
-    session: Session, query: ClaimQuery, *, excluding: Sequence[LockedEvent]
-) -> Sequence[LockedEvent]:
+    session: Session, query: ClaimQuery, *, excluding: Sequence[ClaimableRow]
+) -> Sequence[ClaimableRow]:
     """Lock the last claimable events without waiting, and return them in sequence order."""
     inbox = {"recipient": query.recipient_id}
     pages = _PEEK_LAST.rows_for_each(
@@ -92,9 +105,9 @@ def lock_last(
 
 def _lock_across_projects(
     session: Session, recipient_id: bytes, projects: Sequence[CachedProject], limit: int
-) -> list[LockedEvent]:
+) -> list[ClaimableRow]:
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
-    locked: list[LockedEvent] = []
+    locked: list[ClaimableRow] = []
     candidates: list[ClaimCandidateRow] = []
     spare = SPARE_CANDIDATES
     while remaining := limit - len(locked):
@@ -186,27 +199,14 @@ _PEEK_LAST = CompiledStatement(
     .limit(bindparam("size")),
     ClaimCandidateRow,
 )
-_ROW = locks.narrow_row(
-    "rank",
-    "payload_bytes",
-    "attempts",
-    "max_attempts",
-    "ordering_sequence",
-    "ordering_gap",
-    "asks",
-    "redriven",
-    "claimed_at",
-    "expires_at",
-    state=State.CLAIMABLE.value,
-)
-_COLUMNS = locks.columns_of(_ROW)
+_COLUMNS = columns_of(ClaimableRow, InboxEvent.__table__, read_at=utc_now())
 _LOCK_RANGE = CompiledStatement(
     # The event's row is the source of truth, so check its state as well as the entry's.
     select_claimable(*_COLUMNS)
     .where(InboxEvent.state == State.CLAIMABLE.value)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
-    _ROW,
+    ClaimableRow,
 )
 _LOCK_LISTED = CompiledStatement(
     select_by_pk(*_COLUMNS)
@@ -218,5 +218,5 @@ _LOCK_LISTED = CompiledStatement(
     .order_by(InboxEvent.sequence_number)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
-    _ROW,
+    ClaimableRow,
 )

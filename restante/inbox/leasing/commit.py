@@ -7,7 +7,6 @@ assignments, and rows that a concurrent claim has locked.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
@@ -52,10 +51,12 @@ def commit_through(
     return complete_unclaimed(session, agent, found[:MAX_EVENTS]), len(found) > MAX_EVENTS
 
 
-def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[Any]) -> int:
+def complete_unclaimed(
+    session: Session, agent: Principal, candidates: Sequence[locks.EventLocation]
+) -> int:
     """Complete those candidates that are pending, unlocked and were never claimed. Return the count.
 
-    Each candidate is a row with `locks.LOCATION_COLUMNS`, in the agent's inbox.
+    The candidates must be in the agent's inbox.
     """
     lock_inboxes_first(session, [agent.id], [row.event_id for row in candidates])
     locked = locks.lock_events(session, candidates, skip_locked=True)
@@ -68,9 +69,9 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
 
 def _list_candidates(
     session: Session, recipient_id: bytes, projects: Sequence[CachedProject], through: int
-) -> list[Any]:
+) -> list[locks.EventLocation]:
     """Find the events to complete in sequence order, without locks. Reads one index range per rank."""
-    found: list[Any] = []
+    found: list[locks.EventLocation] = []
     for project in projects:
         for state in TRANSITIONS[Trigger.COMMIT].sources:
             params = {"recipient": recipient_id, "project": project.id, "state_is": state.value}

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import orjson
 from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
-from restante.inbox.events import indexes, rows
+from restante.inbox.events import indexes, lookup, rows
+from restante.inbox.events.lookup import RowWithPayload
 from restante.inbox.leasing.commit import complete_unclaimed
 from restante.inbox.state import locks, reports
 from restante.lifecycle import State
@@ -34,18 +33,21 @@ def dismiss_report(
     for limit in SEARCH_LIMITS:
         newest = session.execute(_NEWEST, values | {"max_rows": limit}).all()
         for row in newest:
-            if _is_report(session, row, event_id, status):
+            if _is_report(session, row.event_id, row.envelope, event_id, status):
                 complete_unclaimed(session, agent, [row])
                 return
         if len(newest) < limit:
             return
 
 
-def _is_report(session: Session, row: Any, event_id: str, status: str) -> bool:
-    envelope = orjson.loads(row.envelope)
+def _is_report(
+    session: Session, report_id: bytes, stored_envelope: bytes, event_id: str, status: str
+) -> bool:
+    envelope = orjson.loads(stored_envelope)
     if (envelope["type"], envelope["causation_id"]) != (reports.EVENT_TYPE, event_id):
         return False
-    payload = rows.get_event(session, row.event_id).row.payload  # None if just acknowledged.
+    # The payload is None if the report has just been acknowledged.
+    payload = lookup.get_event(session, report_id, RowWithPayload).row.payload
     return payload is not None and orjson.loads(payload).get("status") == status
 
 

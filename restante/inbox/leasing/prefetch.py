@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 
-from restante.lifecycle import LockedEvent
+from restante.lifecycle import EventRow
 
 
-def trim_prefetched(rows: Sequence[LockedEvent], limit: int) -> Sequence[LockedEvent]:
+def trim_prefetched(rows: Sequence[EventRow], limit: int) -> Sequence[EventRow]:
     """Return the first `limit` events, and the following ones up to the first that must not wait."""
     started, following = rows[:limit], rows[limit:]
     if not following or any(map(_is_at_risk, started)):
@@ -16,7 +16,7 @@ def trim_prefetched(rows: Sequence[LockedEvent], limit: int) -> Sequence[LockedE
     return [*started, *takewhile(_can_wait, following)]
 
 
-def _is_at_risk(row: LockedEvent) -> bool:
+def _is_at_risk(row: EventRow) -> bool:
     """Return whether the claim is a retry or the last attempt.
 
     A crash costs an attempt for every event that a worker holds, even if it has not started or is
@@ -25,6 +25,6 @@ def _is_at_risk(row: LockedEvent) -> bool:
     return row.attempts > 0 or row.max_attempts == 1
 
 
-def _can_wait(row: LockedEvent) -> bool:
+def _can_wait(row: EventRow) -> bool:
     # Assignments and tasks take a claim to mean that the work has started.
     return not (_is_at_risk(row) or row.claim_only or row.has_task)

@@ -7,36 +7,33 @@ any other claim. It keeps its claim ID, so the request is safe to repeat at any 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Any
 
 import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.inbox.events import failures, indexes, lapses, rows
+from restante.inbox.events import failures, indexes, lapses, lookup, rows
 from restante.inbox.events.lapses import Lapse
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult
-from restante.inbox.leasing.claim_id import load_live_events
+from restante.inbox.leasing.live_claims import load_live_events
 from restante.inbox.reading.summary import SummaryQuery, refresh_summaries
 from restante.inbox.state import locks, ordering, reports, transitions
 from restante.inbox.state.append import lock_inboxes
 from restante.inbox.state.cancel import cancel_waiting
 from restante.inbox.state.locks import LockedEvents
 from restante.inbox.state.transitions import Change, NewLease
-from restante.lifecycle import ATTEMPTS_EXHAUSTED, LockedEvent, State, Trigger, has_passed
+from restante.lifecycle import ATTEMPTS_EXHAUSTED, EventRow, LockedEvent, State, Trigger, has_passed
 from restante.models.inbox import EventCopy, InboxEvent, LeaseEntry
 from restante.models.types import not_null
 from restante.permissions.principal import AnsweredByPeople, Principal
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.transaction import RetryTransaction
 
-_LOCATE = rows.select_by_event_id(
-    *locks.LOCATION_COLUMNS, InboxEvent.state, InboxEvent.attempts, InboxEvent.max_attempts
-)
+_LOCATE = rows.select_by_event_id(*rows.columns_of(EventRow, InboxEvent.__table__))
 _INTERRUPTED = failures.Failure(
     "interrupted",
     f"The event's run has lost its lease more than {lapses.MAX_RETURNED_ATTEMPTS} times. Keep one "
@@ -114,7 +111,7 @@ def report_overdue_quarantines(session: Session) -> None:
         lapses.mark_reported(session, event_id)
 
 
-def _locate_claim(session: Session, claim: Claim) -> list[Any]:
+def _locate_claim(session: Session, claim: Claim) -> list[EventRow]:
     """Find the events that a claim holds or has let lapse, in the request's projects."""
     leased = indexes.select_events(LeaseEntry.__table__, InboxEvent.event_id).where(
         LeaseEntry.recipient_id == claim.agent.id, InboxEvent.claim_ref == claim.id.ref
@@ -128,10 +125,10 @@ def _locate_claim(session: Session, claim: Claim) -> list[Any]:
         if event_ids
         else ()
     )
-    return [row for row in found if row.project_id in project_ids]
+    return [EventRow(*row) for row in found if row.project_id in project_ids]
 
 
-def _has_last_attempt(events: Iterable[Any]) -> bool:
+def _has_last_attempt(events: Iterable[EventRow]) -> bool:
     """Return whether one of the events is in quarantine, or would be after a lapse."""
     return any(e.state == State.QUARANTINED or e.attempts >= e.max_attempts for e in events)
 
@@ -165,7 +162,7 @@ def _resolve_lapse(
     locked = locks.lock_events(session, locks.locate_events(session, [lapse.event_id]))
     row, failure = locked.rows[lapse.event_id], runs.failed.get(lapse.event_id)
     can_go_on = not failure and _can_go_on(session, row, lapse, locked.keys)
-    refunded = row._replace(attempts=row.attempts - 1)
+    refunded = replace(row, attempts=row.attempts - 1)
     change = transitions.decide(refunded, Trigger.RESUME, now) if can_go_on else None
     if change and change.state is State.CLAIMED:
         # The worker's generation is lower if the response to a resumption was lost.
@@ -263,7 +260,7 @@ def _withdraw_reports(session: Session, lapse: Lapse) -> None:
     copies = session.scalars(select(EventCopy.event_id).filter_by(original_id=lapse.event_id))
     report_ids = [
         copy.event_id
-        for copy in rows.iter_envelopes(session, copies.all())
+        for copy in lookup.iter_envelopes(session, copies.all())
         if (envelope := orjson.loads(copy.envelope))["type"] == reports.EVENT_TYPE
         and envelope["created_at"] >= format_timestamp(lapse.recorded_at)
     ]

@@ -23,15 +23,24 @@ from restante.inbox.events.answered_by import AnsweredBy
 from restante.inbox.events.delays import delay_error
 from restante.inbox.events.failures import Failure, FailureOutcome
 from restante.inbox.events.kept_payloads import keep_payloads
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Publication
 from restante.inbox.events.runs import ClaimReport, RunReport, save_runs
 from restante.inbox.leasing import fence, report_locks
-from restante.inbox.leasing.claim_id import claimed_by
+from restante.inbox.leasing.live_claims import claimed_by
 from restante.inbox.state import ordering, outages, timers, transitions
 from restante.inbox.state.locks import LockedEvents
 from restante.inbox.state.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
-from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
+from restante.lifecycle import (
+    STATUS_BY_STATE,
+    EventRow,
+    LockedEvent,
+    StaleReason,
+    State,
+    Status,
+    Trigger,
+)
 from restante.models.inbox import EventContent, InboxEvent, LeaseEntry
 from restante.models.types import not_null
 from restante.permissions.principal import Principal
@@ -211,7 +220,7 @@ def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvent
         raise RunSeparately
     ack_ids = [item.event_id for item in settlements if type(item) is Ack]
     report_locks.lock_inboxes_first(session, [batch.agent.id for batch in batches], ack_ids)
-    locked = fence.lock_for_settle(session, callers, only_acks=len(ack_ids) == len(settlements))
+    locked = fence.lock_for_settle(session, callers)
     acked = filter(None, map(locked.rows.get, ack_ids))
     blocked_ids = report_locks.lock_inboxes_without_waiting(session, acked)
     keyed = [row for row in locked.rows.values() if row.key_hash is not None]
@@ -308,12 +317,12 @@ def _describe(change: Change, now: datetime) -> SettleResult:
     }
 
 
-def _describe_ask(row: LockedEvent, question_id: str) -> SettleResult:
+def _describe_ask(row: EventRow, question_id: str) -> SettleResult:
     event_id, status = encode_id(Prefix.EVENT, row.event_id), Status.PENDING
     return {"event_id": event_id, "status": status, "not_before": None, "question_id": question_id}
 
 
-def _describe_ack(row: LockedEvent, completed_at: datetime | None) -> SettleResult:
+def _describe_ack(row: EventRow, completed_at: datetime | None) -> SettleResult:
     result: SettleResult = {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
         "status": Status.COMPLETED,
@@ -335,7 +344,10 @@ def _refuse(
     """Answer a settlement that holds no lease. A repeated ack or ask gets its original result."""
     event_id, generation = settlement.event_id, settlement.claim_generation
     try:
-        row = locked.rows.get(event_id) or fence.get_own_event(session, agent, event_id).row
+        row = (
+            locked.rows.get(event_id)
+            or fence.get_own_event(session, agent, event_id, StoredRow).row
+        )
     except NotFound as error:
         return error
     if replay and isinstance(settlement, Ack) and _was_acked_by(row, generation):
@@ -349,10 +361,10 @@ def _refuse(
         state = lifecycle.effective_state(row, locked.now)
         reason = lifecycle.STALE_REASONS.get(state, StaleReason.NEVER_CLAIMED)
     record_metric_now(session, EngineMetric.STALE_SETTLE, type(settlement).__name__.lower(), reason)
-    return StaleClaim(reason, getattr(row, "claim_generation", 0), generation)
+    return StaleClaim(reason, row.claim_generation, generation)
 
 
-def _was_acked_by(row: LockedEvent, generation: int) -> bool:
+def _was_acked_by(row: EventRow, generation: int) -> bool:
     # A cursor commit completes events without a claim. That was not an ack.
     was_acked = row.state == State.COMPLETED and row.first_claimed_at is not None
     return was_acked and row.claim_generation == generation

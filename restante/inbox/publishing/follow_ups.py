@@ -16,8 +16,8 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import lookup
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import hash_key
 from restante.models.inbox import EventCorrelation
 
@@ -93,7 +93,7 @@ def get_conversation_id(session: Session, event_id: bytes, envelope: Mapping[str
     if key.correlation_hash == hash_key(public_id := encode_id(Prefix.EVENT, key.root_id)):
         return public_id
     try:
-        root = rows.get_event(session, key.root_id, without=CONTENT_COLUMNS)
+        root = lookup.get_event(session, key.root_id, StoredRow)
     except NotFound:
         return own_id
     return orjson.loads(root.row.envelope)["correlation_id"] or own_id

@@ -26,8 +26,8 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound, ValidationFailed
-from restante.inbox.events import rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import lookup
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import (
     NewEvent,
     Publication,
@@ -110,7 +110,7 @@ def load_existing(
                 "which has different content. Use a new key for a new event."
             )
         with suppress(NotFound):  # A key can outlive a short archive period.
-            stored = rows.get_event(session, row.event_id, without=CONTENT_COLUMNS)
+            stored = lookup.get_event(session, row.event_id, StoredRow)
             event.state, event.sequence_number = stored.state, stored.sequence_number
         existing[recipient_id] = event
     return existing

@@ -13,7 +13,8 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import rows, timeline
+from restante.inbox.events import lookup, timeline
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Published
 from restante.inbox.publishing.library import message
 from restante.inbox.publishing.publish import publish, write_events
@@ -71,7 +72,9 @@ def _lock_original(
     session: Session, admin: AdminCaller, public_id: str, recipient_id: bytes
 ) -> bytes:
     """Keep an event from being erased until its copy is committed, and return its id."""
-    original = rows.get_tenant_event(session, admin.tenant_id, decode_id(Prefix.EVENT, public_id))
+    original = lookup.get_tenant_event(
+        session, admin.tenant_id, decode_id(Prefix.EVENT, public_id), StoredRow
+    )
     # Erasure locks the original's inbox. One call takes both locks in ascending order.
     lock_inboxes(session, {original.recipient_id, recipient_id})
     if timeline.is_erased(session, original.event_id):

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import rows
+from restante.inbox.events import lookup
 from restante.inbox.events.json_text import iter_members
 from restante.inbox.events.publication import NewEvent, Publication
 from restante.permissions.principal import Principal
@@ -97,7 +97,7 @@ def check_corrections(
     if not corrected_ids:
         return
     envelopes = {
-        row.event_id: row.envelope for row in rows.iter_envelopes(session, sorted(corrected_ids))
+        row.event_id: row.envelope for row in lookup.iter_envelopes(session, sorted(corrected_ids))
     }
     envelopes |= {
         event.event_id: event.envelope for event in unwritten if event.event_id in corrected_ids

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import select
@@ -87,7 +87,7 @@ def _scan(
         after = session.scalar(select(Client.name).filter_by(principal_id=bytes.fromhex(position)))
     while True:
         batch = agents if after is None else agents.where(Client.name > after)
-        rows = session.execute(batch).all()
+        rows = [_AgentRow(*row) for row in session.execute(batch)]
         granted = _load_granted_slugs(session, [row.principal_id for row in rows], slugs)
         for row in rows:
             own = granted[row.principal_id]
@@ -119,7 +119,15 @@ def _load_granted_slugs(
     return granted
 
 
-def _build_entry(row: Any, projects: list[str]) -> DirectoryEntry:
+class _AgentRow(NamedTuple):
+    principal_id: bytes
+    name: str
+    status: ClientStatus
+    description: str | None
+    capabilities: Sequence[str]
+
+
+def _build_entry(row: _AgentRow, projects: list[str]) -> DirectoryEntry:
     return {
         "agent_id": encode_id(Prefix.AGENT, row.principal_id),
         "name": row.name,
@@ -130,13 +138,7 @@ def _build_entry(row: Any, projects: list[str]) -> DirectoryEntry:
 
 
 _AGENTS = (
-    select(
-        Client.principal_id,
-        Client.name,
-        Client.status,
-        Client.description,
-        Client.capabilities,
-    )
+    select(*Client.__table__.c[_AgentRow._fields])
     .with_hint(Client, NAME_INDEX_HINT, "mysql")
     .where(Client.kind == PrincipalKind.AGENT.value)
     .order_by(Client.name)

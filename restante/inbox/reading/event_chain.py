@@ -11,9 +11,9 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import rows
+from restante.inbox.events import lookup
 from restante.inbox.events.envelope import EventOptions
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.lookup import StoredRow
 from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.permissions.roles import Permission
 
@@ -43,9 +43,7 @@ def load_chain(
     chain: list[ChainEntry] = []
     while event_id is not None and len(chain) < limit:
         try:
-            found = rows.get_tenant_event(
-                session, admin.tenant_id, event_id, without=CONTENT_COLUMNS
-            )
+            found = lookup.get_tenant_event(session, admin.tenant_id, event_id, StoredRow)
         except NotFound:
             break
         recipient_id = encode_id(Prefix.AGENT, found.recipient_id)
@@ -66,6 +64,6 @@ def load_chain(
         )
         if not envelope["hops"]:
             break
-        settled_id = EventOptions.load(getattr(found.row, "options", None)).parent_id
+        settled_id = EventOptions.load(found.row.options).parent_id
         event_id = settled_id or decode_id(Prefix.EVENT, envelope["causation_id"] or "")
     return chain

@@ -8,19 +8,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any
 
-import orjson
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
-from restante.inbox.events import failures, rows, timeline
+from restante.inbox.events import failures, lookup, rows, timeline
 from restante.inbox.events.answered_by import load_answered_by
-from restante.inbox.events.envelope import SerializableEventRow, serialize_event
+from restante.inbox.events.envelope import build_event_fields, serialize_event
+from restante.inbox.events.json_text import embed_json
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.reading.summary import check_cursor, next_poll_ms, refresh_summary
-from restante.lifecycle import FINAL_STATES, State, effective_state
+from restante.lifecycle import FINAL_STATES, EventRow, State, effective_state
 from restante.models.inbox import EventContent, Inbox, InboxEvent
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
@@ -28,15 +29,6 @@ from restante.storage.clock import database_now, format_timestamp
 from restante.storage.transaction import RetryTransaction
 
 SCAN_BATCH_SIZE = 500
-
-
-class PageEventRow(SerializableEventRow, Protocol):
-    """An event on a page of an inbox, without its content."""
-
-    @property
-    def sequence_number(self) -> int: ...
-    @property
-    def state(self) -> int: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,43 +100,43 @@ def read_event(session: Session, agent: Principal, event_id: bytes) -> bytes:
     """Return one event as JSON, even if it is scheduled or archived. Raises NotFound."""
     projects = {p.id for p in agent.require_any(ScopeAction.READ)}
     refresh_summary(session, agent, agent.allowed_projects(ScopeAction.READ))
-    event = rows.get_event(session, event_id)
+    event = lookup.get_event(session, event_id, RowWithPayload)
     if event.recipient_id != agent.id or event.project_id not in projects:
         raise NotFound
     return serialize_event_detail(session, event, database_now(session))
 
 
-def serialize_event_detail(session: Session, event: rows.LocatedEvent, now: datetime) -> bytes:
+def serialize_event_detail(
+    session: Session, event: LocatedEvent[RowWithPayload], now: datetime
+) -> bytes:
     """Serialise an event as JSON, with its result, progress, last error and timeline."""
     state = effective_state(event.row, now)
     payload = event.row.payload if state not in (State.COMPLETED, State.QUARANTINED) else None
-    result = getattr(event.row, "result", None)
-    progress = getattr(event.row, "progress", None)
+    result = event.row.result
+    progress = event.row.progress
     failure = failures.load_last_failure(session, event.event_id)
     details = {
-        "result": None if result is None else orjson.Fragment(result),
+        "result": embed_json(result),
         "answered_by": None if result is None else load_answered_by(session, event.event_id),
-        "progress": None if progress is None else orjson.Fragment(progress),
+        "progress": embed_json(progress),
         "last_error": failure.error,
         "failure_signature": failure.signature,
         "superseded_by": failure.superseded_by,
         "timeline": _timeline(session, event, state),
     }
     return serialize_event(
-        _RowWithDefaults(event),
-        event.row.envelope,
-        payload,
-        status=state,
-        extra_fields=b"," + orjson.dumps(details)[1:-1],
+        build_event_fields(event.row, event.row.envelope, state) | details, payload
     )
 
 
-def expiry_reason(row: object, state: State) -> str | None:
+def expiry_reason(row: StoredRow, state: State) -> str | None:
     """Return why an event expired, `retention` or `expires_at`, or None if it did not."""
-    return (getattr(row, "reason", None) or "expires_at") if state is State.EXPIRED else None
+    return (row.reason or "expires_at") if state is State.EXPIRED else None
 
 
-def _timeline(session: Session, event: rows.LocatedEvent, state: State) -> list[dict[str, Any]]:
+def _timeline(
+    session: Session, event: LocatedEvent[StoredRow], state: State
+) -> list[dict[str, Any]]:
     """Return the stored timeline with an entry for the expiry, which only the row records."""
     row, entries = event.row, timeline.load_timeline(session, event.event_id)
     if state is not State.EXPIRED:
@@ -152,7 +144,7 @@ def _timeline(session: Session, event: rows.LocatedEvent, state: State) -> list[
     expiry = {
         "at": format_timestamp(row.finished_at or row.expires_at),
         "kind": timeline.TimelineKind.EXPIRED,
-        "generation": getattr(row, "claim_generation", 0),
+        "generation": row.claim_generation,
         "consumer": None,
         "reason": expiry_reason(row, state),
     }
@@ -161,28 +153,12 @@ def _timeline(session: Session, event: rows.LocatedEvent, state: State) -> list[
     )
 
 
-class _RowWithDefaults:
-    """A row from any of the three event tables, with defaults for the columns that it lacks."""
-
-    __slots__ = ("_row", "sequence_number")
-
-    def __init__(self, event: rows.LocatedEvent) -> None:
-        self._row = event.row
-        self.sequence_number = event.sequence_number
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._row, name, _DEFAULTS.get(name))
-
-
-_DEFAULTS = {"attempts": 0, "redriven": False}
-
-
 def _scan_page(
     session: Session, recipient_id: bytes, request: ReadRequest, after: int, now: datetime
-) -> tuple[list[PageEventRow], int, bool]:
+) -> tuple[list[EventRow], int, bool]:
     """Scan the inbox. Return the page's rows, the next cursor and whether there may be more."""
     projects = {p.id for p in request.projects}
-    page_rows: list[Any] = []
+    page_rows: list[EventRow] = []
     cursor, examined, size = after, 0, 0
     while True:
         chunk = min(SCAN_BATCH_SIZE, PAGE_EXAMINED - examined, request.limit - len(page_rows) + 1)
@@ -197,7 +173,7 @@ def _scan_page(
                 size += 0 if row.state in _WITHOUT_PAYLOAD else row.payload_bytes
                 if len(page_rows) == request.limit or (page_rows and size > PAGE_BYTES):
                     return page_rows, cursor, True
-                page_rows.append(row)
+                page_rows.append(EventRow(*row))
             cursor = row.sequence_number
         examined += len(rows)
         if len(rows) < chunk:
@@ -207,7 +183,7 @@ def _scan_page(
 
 
 def _serialize_page(
-    session: Session, recipient_id: bytes, rows: Sequence[PageEventRow], now: datetime
+    session: Session, recipient_id: bytes, rows: Sequence[EventRow], now: datetime
 ) -> list[bytes]:
     if not rows:
         return []
@@ -223,27 +199,13 @@ def _serialize_page(
             continue  # It was just archived. The caller's cursor check detects that.
         state = effective_state(row, now)
         payload = None if state in _WITHOUT_PAYLOAD else content.payload
-        events.append(serialize_event(row, content.envelope, payload, status=state))
+        events.append(serialize_event(build_event_fields(row, content.envelope, state), payload))
     return events
 
 
 _WITHOUT_PAYLOAD = (State.COMPLETED, State.QUARANTINED)
 _SCAN = (
-    select(
-        InboxEvent.sequence_number,
-        InboxEvent.event_id,
-        InboxEvent.project_id,
-        InboxEvent.state,
-        InboxEvent.payload_bytes,
-        InboxEvent.attempts,
-        InboxEvent.max_attempts,
-        InboxEvent.ordering_sequence,
-        InboxEvent.available_at,
-        InboxEvent.not_before,
-        InboxEvent.expires_at,
-        InboxEvent.due_at,
-        InboxEvent.redriven,
-    )
+    select(*rows.columns_of(EventRow, InboxEvent.__table__))
     .where(
         InboxEvent.recipient_id == bindparam("recipient"),
         InboxEvent.sequence_number > bindparam("after"),

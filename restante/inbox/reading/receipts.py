@@ -19,8 +19,10 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import failures, lapses, rows, timeline
+from restante.inbox.events import failures, lapses, lookup, rows, timeline
 from restante.inbox.events.answered_by import load_answered_by
+from restante.inbox.events.json_text import embed_json
+from restante.inbox.events.lookup import LocatedEvent, RowWithResult
 from restante.inbox.events.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.events.publication import hash_key
 from restante.inbox.reading.read import expiry_reason
@@ -30,7 +32,6 @@ from restante.inbox.state.cancel import check_producer, check_visible
 from restante.lifecycle import STATUS_BY_STATE, State, effective_state
 from restante.models.inbox import (
     ArchivedEvent,
-    EventContent,
     EventCorrelation,
     EventFailure,
     Inbox,
@@ -76,6 +77,15 @@ class ReceiptQuery:
     page_token: str | None = None
 
 
+@dataclass(slots=True, eq=False)
+class _InboxReceiptRow(RowWithResult):
+    """An event in an inbox, with values that save its receipt three more statements."""
+
+    has_failed: bool
+    has_answer: bool
+    now: datetime
+
+
 def get_receipt(session: Session, producer: Principal, event_id: bytes) -> Receipt:
     """Return the receipt of an event that the producer published.
 
@@ -117,24 +127,16 @@ def watch_receipt(session: Session, producer: Principal, event_id: bytes) -> Rec
 
 def _get_visible(
     session: Session, producer: Principal, event_id: bytes
-) -> tuple[rows.LocatedEvent, datetime]:
+) -> tuple[LocatedEvent[RowWithResult], datetime]:
     """Return an event and the database's time, with one statement if the event is in an inbox."""
     row = session.execute(_IN_INBOX, {"event": event_id, "tenant": producer.tenant_id}).first()
     if row is None:
-        event = rows.get_event(session, event_id, without=("payload",))
+        event = lookup.get_event(session, event_id, RowWithResult)
         check_visible(session, producer, event, TenantScope.EVENTS_READ, actions=RECEIPT_ACTIONS)
         return event, database_now(session)
-    event = rows.LocatedEvent(
-        event_id,
-        row.recipient_id,
-        row.project_id,
-        row.sequence_number,
-        State(row.state),
-        "agent_inbox",
-        row,
-    )
-    check_producer(producer, event, TenantScope.EVENTS_READ, RECEIPT_ACTIONS)
-    return event, row.now + clock_offset(session)
+    found = LocatedEvent("agent_inbox", _InboxReceiptRow(*row))
+    check_producer(producer, found, TenantScope.EVENTS_READ, RECEIPT_ACTIONS)
+    return found, found.row.now + clock_offset(session)
 
 
 def list_receipts(session: Session, producer: Principal, query: ReceiptQuery) -> Page[Receipt]:
@@ -257,7 +259,7 @@ def _filter_visible(
     covered = {each.id for action in RECEIPT_ACTIONS for each in producer.allowed_projects(action)}
     return frozenset(
         row.event_id
-        for row in rows.iter_envelopes(session, ids)
+        for row in lookup.iter_envelopes(session, ids)
         if row.project_id in covered
         and orjson.loads(row.envelope)["producer"]["id"] == producer.public_id
     )
@@ -270,18 +272,18 @@ def _require_scope(producer: Principal) -> None:
         raise producer.build_action_error(ScopeAction.READ, TenantScope.EVENTS_READ)
 
 
-def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) -> Receipt:
+def _build_receipt(session: Session, event: LocatedEvent[RowWithResult], now: datetime) -> Receipt:
     row = event.row
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
-    result = getattr(row, "result", None)
-    progress = getattr(row, "progress", None)
-    claimed_at = getattr(row, "first_claimed_at", None)
+    result = row.result
+    progress = row.progress
+    claimed_at = row.first_claimed_at
     finished_at = row.finished_at
-    has_answer = result is not None and getattr(row, "has_answer", True)
-    error = None
-    if getattr(row, "has_failed", True):
-        error = failures.load_last_failure(session, event.event_id).error
+    may_have_failed, may_have_answer = True, result is not None
+    if isinstance(row, _InboxReceiptRow):
+        may_have_failed, may_have_answer = row.has_failed, may_have_answer and row.has_answer
+    error = failures.load_last_failure(session, event.event_id).error if may_have_failed else None
     return {
         "event_id": encode_id(Prefix.EVENT, event.event_id),
         "recipient_id": encode_id(Prefix.AGENT, event.recipient_id),
@@ -293,7 +295,7 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "producer": envelope["producer"],
         "status": STATUS_BY_STATE[state],
         "stage": _stage(state, claimed_at),
-        "attempts": getattr(row, "attempts", 0),
+        "attempts": row.attempts,
         "accepted_at": envelope["created_at"],
         "available_at": format_timestamp(row.available_at),
         "claimed_at": format_timestamp(claimed_at),
@@ -308,14 +310,14 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "expiry_reason": expiry_reason(row, state),
         "quarantined_at": error["at"] if error and state is State.QUARANTINED else None,
         **({"resumable": True} if _is_resumable(session, event) else {}),
-        "result": None if result is None else orjson.Fragment(result),
-        "answered_by": load_answered_by(session, event.event_id) if has_answer else None,
-        "progress": None if progress is None else orjson.Fragment(progress),
+        "result": embed_json(result),
+        "answered_by": load_answered_by(session, event.event_id) if may_have_answer else None,
+        "progress": embed_json(progress),
         "last_error": error,
     }
 
 
-def _is_resumable(session: Session, event: rows.LocatedEvent) -> bool:
+def _is_resumable(session: Session, event: LocatedEvent[RowWithResult]) -> bool:
     return event.state is State.QUARANTINED and lapses.is_unreported(session, event.event_id)
 
 
@@ -328,29 +330,15 @@ def _stage(state: State, claimed_at: datetime | None) -> str:
     return "available" if claimed_at is None else "claimed"
 
 
+_COLUMNS = lookup.stored_columns(
+    _InboxReceiptRow,
+    *rows.INBOX_TABLES,
+    has_failed=exists().where(EventFailure.event_id == InboxEvent.event_id),
+    has_answer=exists().where(Answer.event_id == InboxEvent.event_id),
+    now=utc_now(),
+)
 _IN_INBOX = (
-    rows.join_content(
-        rows.select_by_event_id(
-            InboxEvent.recipient_id,
-            InboxEvent.sequence_number,
-            InboxEvent.project_id,
-            InboxEvent.state,
-            InboxEvent.attempts,
-            InboxEvent.available_at,
-            InboxEvent.first_claimed_at,
-            InboxEvent.claim_expires_at,
-            InboxEvent.expires_at,
-            InboxEvent.due_at,
-            InboxEvent.finished_at,
-            EventContent.envelope,
-            EventContent.options,
-            EventContent.result,
-            EventContent.progress,
-            exists().where(EventFailure.event_id == InboxEvent.event_id).label("has_failed"),
-            exists().where(Answer.event_id == InboxEvent.event_id).label("has_answer"),
-            utc_now().label("now"),
-        )
-    )
+    rows.join_content(rows.select_by_event_id(*_COLUMNS))
     .join(Inbox, Inbox.recipient_id == InboxEvent.recipient_id)
     .where(InboxEvent.event_id == bindparam("event"), Inbox.tenant_id == bindparam("tenant"))
 )

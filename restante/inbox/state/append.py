@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from operator import itemgetter
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
@@ -37,8 +36,8 @@ class LockedInboxRow(NamedTuple):
     closed: bool
 
 
-class _EventRow(NamedTuple):
-    """The columns of a new row of `agent_inbox`. Most events need only those without a default."""
+class _NewRow(NamedTuple):
+    """The columns of a new row of `agent_inbox`."""
 
     recipient_id: bytes
     sequence_number: int
@@ -52,13 +51,13 @@ class _EventRow(NamedTuple):
     payload_bytes: int
     max_attempts: int
     available_at: datetime
-    expires_at: datetime | None = None
-    due_at: datetime | None = None
-    key_hash: bytes | None = None
-    ordering_sequence: int | None = None
-    claim_only: bool = False
-    has_task: bool = False
-    claim_generation: int = 0
+    expires_at: datetime | None
+    due_at: datetime | None
+    key_hash: bytes | None
+    ordering_sequence: int | None
+    claim_only: bool
+    has_task: bool
+    claim_generation: int
     fence_base: int | None = None
     ordering_gap: int | None = None
 
@@ -120,7 +119,7 @@ def append(
         contents.append((event.recipient_id, number, event.envelope, event.options, event.payload))
         if event.published is not None:
             event.published.sequence_number, event.published.state = number, row.state
-    _insert_rows(session, rows)
+    _INSERT_ROWS.defer(session, rows)
     _INSERT_CONTENT.defer(session, contents)
     _INSERT_COPIES.defer(session, [(e.event_id, e.original_id) for e in events if e.original_id])
     indexes.add_entries(session, rows)
@@ -135,31 +134,31 @@ def append(
 
 def _build_row(
     event: NewEvent, sequence_number: int, tenant_id: bytes, event_type: str, sender: str
-) -> _EventRow:
-    return _EventRow(
-        event.recipient_id,
-        sequence_number,
-        event.event_id,
-        tenant_id,
-        event.project_id,
-        event_type,
-        sender,
-        State.QUARANTINED if event.quarantined else State.CLAIMABLE,
-        event.rank,
-        len(event.payload),
-        event.max_attempts,
-        event.available_at,
-        event.expires_at,
-        None if event.quarantined else event.expires_at,
-        event.key_hash,
-        event.ordering_sequence,
-        event.claim_only,
-        event.has_task,
-        event.claim_generation,
+) -> _NewRow:
+    return _NewRow(
+        recipient_id=event.recipient_id,
+        sequence_number=sequence_number,
+        event_id=event.event_id,
+        tenant_id=tenant_id,
+        project_id=event.project_id,
+        type=event_type,
+        sender=sender,
+        state=State.QUARANTINED if event.quarantined else State.CLAIMABLE,
+        rank=event.rank,
+        payload_bytes=len(event.payload),
+        max_attempts=event.max_attempts,
+        available_at=event.available_at,
+        expires_at=event.expires_at,
+        due_at=None if event.quarantined else event.expires_at,
+        key_hash=event.key_hash,
+        ordering_sequence=event.ordering_sequence,
+        claim_only=event.claim_only,
+        has_task=event.has_task,
+        claim_generation=event.claim_generation,
     )
 
 
-def _join_key(row: _EventRow, key: ordering.LockedKey) -> _EventRow:
+def _join_key(row: _NewRow, key: ordering.LockedKey) -> _NewRow:
     """Give a new event its position in its key, and make it the head or let it wait."""
     position = row.ordering_sequence or key.ordering_sequence + 1
     key.ordering_sequence = max(key.ordering_sequence, position)
@@ -170,14 +169,6 @@ def _join_key(row: _EventRow, key: ordering.LockedKey) -> _EventRow:
     key.head_sequence = row.sequence_number
     gap = key.count_skipped(position)
     return row._replace(ordering_sequence=position, fence_base=key.fence, ordering_gap=gap)
-
-
-def _insert_rows(session: Session, rows: Sequence[_EventRow]) -> None:
-    """Insert the rows. The optional columns are left out if no event uses them, which is faster."""
-    if any(map(any, map(_get_optional, rows))):
-        _INSERT_ALL_COLUMNS.defer(session, rows)
-    else:
-        _INSERT_REQUIRED.defer(session, list(map(_get_required, rows)))
 
 
 def _advance_heads(
@@ -192,11 +183,7 @@ def _advance_heads(
             _ADVANCE.defer(session, {"recipients": sorted(recipient_ids), "step": step, "now": now})
 
 
-_REQUIRED = [name for name in _EventRow._fields if name not in _EventRow._field_defaults]
-_get_required = itemgetter(slice(len(_REQUIRED)))
-_get_optional = itemgetter(slice(len(_REQUIRED), None))
-_INSERT_REQUIRED = BulkInsert(InboxEvent, *_REQUIRED)
-_INSERT_ALL_COLUMNS = BulkInsert(InboxEvent, *_EventRow._fields)
+_INSERT_ROWS = BulkInsert(InboxEvent, *_NewRow._fields)
 _INSERT_CONTENT = BulkInsert(
     EventContent, "recipient_id", "sequence_number", "envelope", "options", "payload"
 )

@@ -20,7 +20,7 @@ from sqlalchemy import bindparam, update
 from sqlalchemy.orm import Session
 
 from restante.inbox.events.envelope import EventOptions
-from restante.inbox.events.rows import LocatedEvent
+from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state.timers import run_due
 from restante.models.inbox import EventContent, ScheduledEvent
 
@@ -38,32 +38,34 @@ class NoOutcome(NamedTuple):
     recheck_seconds: float | None
 
 
-def run_timer_if_due(session: Session, event: LocatedEvent, now: datetime) -> NoOutcome | None:
+def run_timer_if_due(
+    session: Session, event: LocatedEvent[StoredRow], now: datetime
+) -> NoOutcome | None:
     """Run the inbox's timers if the event's own is due, so that a wait needs no maintenance.
 
     Returns:
         None if the timer is not due. Otherwise, when to check the event again. Do not mark the
         event in the same transaction, because that would break the lock order.
     """
-    due_at = getattr(event.row, "due_at", None)
+    due_at = event.row.due_at
     if due_at is None or due_at > now:
         return None
     moved = run_due(session, event.recipient_id, nowait=True)
     return NoOutcome(0 if moved else LOCKED_TIMER_SECONDS)
 
 
-def recheck_at_timer(event: LocatedEvent, now: datetime) -> NoOutcome:
+def recheck_at_timer(event: LocatedEvent[StoredRow], now: datetime) -> NoOutcome:
     """Return the result that asks for another check when the event's next timer is due."""
-    due_at = getattr(event.row, "due_at", None)
+    due_at = event.row.due_at
     return NoOutcome(None if due_at is None else max(0, (due_at - now).total_seconds()))
 
 
-def is_awaited(event: LocatedEvent) -> bool:
+def is_awaited(event: LocatedEvent[StoredRow]) -> bool:
     """Return whether the end of an event that is not archived will send a notification."""
     return EventOptions.load(event.row.options).awaited
 
 
-def mark_awaited(session: Session, event: LocatedEvent) -> None:
+def mark_awaited(session: Session, event: LocatedEvent[StoredRow]) -> None:
     """Mark an event as awaited. Read it again afterwards, because it may have ended or moved."""
     options = replace(EventOptions.load(event.row.options), awaited=True).dump()
     if event.sequence_number is None:

@@ -21,8 +21,8 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import indexes, lapses, rows
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events import indexes, lapses, lookup
+from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import locks, transitions
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
 from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent
@@ -46,7 +46,7 @@ def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> 
     """
     if not actor.has(TenantScope.EVENTS_CANCEL) and not actor.allowed_projects(ScopeAction.PUBLISH):
         raise InsufficientScope(TenantScope.EVENTS_CANCEL)
-    event = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
+    event = lookup.get_event(session, event_id, StoredRow)
     check_visible(session, actor, event, TenantScope.EVENTS_CANCEL)
     return withdraw(session, event_id, actor=actor.public_id, reason=reason)
 
@@ -56,7 +56,7 @@ def cancel_as_admin(
 ) -> str:
     """Cancel any event of an administrator's tenant like `cancel`, and write an audit entry."""
     admin.require(Permission.EVENTS_CANCEL)
-    event = rows.get_tenant_event(session, admin.tenant_id, event_id)
+    event = lookup.get_tenant_event(session, admin.tenant_id, event_id, StoredRow)
     actor = admin.audit.actor
     status = withdraw(session, event.event_id, actor=actor.label, reason=reason)
     target = encode_id(Prefix.EVENT, event.event_id)
@@ -69,7 +69,7 @@ def withdraw(session: Session, event_id: bytes, *, actor: str, reason: str) -> s
     locked = locks.lock_by_id(session, [event_id])
     if transitions.apply_trigger(session, locked, Trigger.CANCEL, note=reason, actor=actor):
         return Status.CANCELLED
-    row = locked.rows.get(event_id) or rows.get_event(session, event_id).row
+    row = locked.rows.get(event_id) or lookup.get_event(session, event_id, StoredRow).row
     if (state := lifecycle.effective_state(row, locked.now)) is not State.CLAIMED:
         raise EventFinal.with_status(STATUS_BY_STATE[state])
     transitions.request_cancel(session, row, locked.now, note=reason, actor=actor)
@@ -133,7 +133,7 @@ def cancel_for_removal(
 def check_visible(
     session: Session,
     actor: Principal,
-    event: rows.LocatedEvent,
+    event: LocatedEvent[StoredRow],
     tenant_wide: TenantScope,
     *,
     actions: tuple[ScopeAction, ...] = (ScopeAction.PUBLISH,),
@@ -153,7 +153,7 @@ def check_visible(
 
 def check_producer(
     actor: Principal,
-    event: rows.LocatedEvent,
+    event: LocatedEvent[StoredRow],
     tenant_wide: TenantScope,
     actions: tuple[ScopeAction, ...],
 ) -> None:

@@ -12,9 +12,9 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import rows, timeline
+from restante.inbox.events import lookup, rows, timeline
 from restante.inbox.events.indexes import without_index
-from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.state import locks, timers, transitions
 from restante.inbox.state.append import lock_inboxes
@@ -57,7 +57,7 @@ def deliver_now(
     """
     admin.require(Permission.EVENTS_REDRIVE)
     tenant_id = admin.tenant_id
-    event = rows.get_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    event = lookup.get_tenant_event(session, tenant_id, event_id, StoredRow)
     if event.state is State.SCHEDULED:
         was_waiting = _append_scheduled(session, event)
     else:
@@ -134,7 +134,7 @@ def deliver_scheduled(session: Session, recipient_ids: tuple[bytes, ...], until:
         timers.run_due(session, recipient_id)
 
 
-def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
+def _append_scheduled(session: Session, event: LocatedEvent[StoredRow]) -> bool:
     """Lock the inbox and then the scheduled event, as the timers do, and make the event due."""
     is_event = ScheduledEvent.event_id == event.event_id
     lock_inboxes(session, [event.recipient_id])

@@ -1,26 +1,25 @@
 """Lock events in order to change their state: first their ordering keys, then their rows.
 
 An event's row of `event_content` is locked with it, because a waiting request changes the event's
-options (see `waiting`). Claims and settlements have faster statements of their own, in
+options (see `awaited_events`). Claims and settlements have statements that do not wait, in
 `leasing.claim_order` and `leasing.fence`.
 """
 
 from __future__ import annotations
 
-from collections import namedtuple
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, Protocol, TypeVar
 
-from sqlalchemy import SQLColumnExpression, bindparam, literal, null, select
+from sqlalchemy import bindparam, null, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import rows
 from restante.inbox.state import ordering
 from restante.lifecycle import LockedEvent, State
-from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
+from restante.models.inbox import InboxEvent, ScheduledEvent
 from restante.storage.application import JoinedTransaction
-from restante.storage.clock import database_now, utc_now
+from restante.storage.clock import database_now
 from restante.storage.statements import CompiledStatement
 
 _MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.
@@ -41,6 +40,15 @@ class LockedEvents(NamedTuple):
         """Return only the events that meet a condition. The others stay locked."""
         return self._replace(rows={id_: row for id_, row in self.rows.items() if condition(row)})
 
+
+class EventLocation(rows.EventPosition, ordering.KeyedRow, Protocol):
+    """Any row that has the `LOCATION_COLUMNS`."""
+
+    @property
+    def event_id(self) -> bytes: ...
+
+
+LocationT = TypeVar("LocationT", bound=EventLocation)
 
 LOCATION_COLUMNS = (
     InboxEvent.recipient_id,
@@ -64,7 +72,7 @@ def lock_by_id(session: Session, event_ids: Collection[bytes]) -> LockedEvents:
     return locked._replace(rows={**scheduled, **locked.rows})
 
 
-def locate_events(session: Session, event_ids: Collection[bytes]) -> Sequence[Any]:
+def locate_events(session: Session, event_ids: Collection[bytes]) -> Sequence[EventLocation]:
     """Return the `LOCATION_COLUMNS` of those events that are in an inbox."""
     if not event_ids:
         return []
@@ -72,7 +80,7 @@ def locate_events(session: Session, event_ids: Collection[bytes]) -> Sequence[An
 
 
 def lock_events(
-    session: Session, events: Sequence[Any], *, skip_locked: bool = False
+    session: Session, events: Sequence[EventLocation], *, skip_locked: bool = False
 ) -> LockedEvents:
     """Lock the ordering keys of events, then the events as `lock_rows` does, and read the clock."""
     keys = ordering.lock_keys(session, ordering.key_ids(events))
@@ -81,13 +89,13 @@ def lock_events(
 
 
 def lock_rows(
-    session: Session, events: Sequence[Any], *, skip_locked: bool = False
+    session: Session, events: Sequence[EventLocation], *, skip_locked: bool = False
 ) -> dict[bytes, LockedEvent]:
     """Lock events in ascending order, and return those that have not been archived meanwhile.
 
     Args:
         session: The open transaction.
-        events: Rows with the `LOCATION_COLUMNS`.
+        events: The events to lock.
         skip_locked: Leave out the events that another transaction has locked.
     """
     if skip_locked:
@@ -105,7 +113,7 @@ def lock_head(session: Session, key: ordering.LockedKey) -> LockedEvent | None:
     )
 
 
-def lock_without_waiting(session: Session, events: Sequence[Any]) -> list[Any]:
+def lock_without_waiting(session: Session, events: Sequence[LocationT]) -> list[LocationT]:
     """Lock and return those events that no other transaction has locked, without reading them.
 
     Their content is not locked, so a waiting request does not make this skip an event.
@@ -126,31 +134,7 @@ def lock_scheduled(session: Session, event_ids: Collection[bytes]) -> dict[bytes
     return {row.event_id: row for row in locked}
 
 
-def narrow_row(*fields: str, **known: Any) -> type[LockedEvent]:
-    """Return a row type with the fields of `LockedEvent` up to `read_at`, and the given ones.
-
-    Claims and acks use such rows, because each column costs 5 µs per statement and 1 µs per row.
-    The `known` fields have that value in every row, and are not selected. Reading a field that was
-    left out raises AttributeError.
-    """
-    always = LockedEvent._fields[: LockedEvent._fields.index("read_at") + 1]
-    names = [name for name in dict.fromkeys((*always, *fields)) if name not in known]
-    selected = cast("type", namedtuple("Selected", names))  # noqa: PYI024
-    return type("NarrowRow", (selected,), {"__slots__": (), **known})
-
-
-def columns_of(row_type: type[LockedEvent], **replaced: Any) -> list[SQLColumnExpression[Any]]:
-    """Return the columns to select for a row type. `replaced` gives other expressions for some."""
-    columns = {
-        **EventContent.__table__.c,
-        **InboxEvent.__table__.c,
-        "read_at": utc_now(),
-        **replaced,
-    }
-    return [columns[name].label(name) for name in row_type._fields]
-
-
-def _split_by_inbox(events: Iterable[Any]) -> list[dict[str, Any]]:
+def _split_by_inbox(events: Iterable[rows.EventPosition]) -> list[dict[str, Any]]:
     """Return the parameters of `rows.IS_LISTED` that cover these events, in ascending order."""
     numbers: dict[bytes, list[int]] = {}
     for recipient_id, number in sorted((e.recipient_id, e.sequence_number) for e in events):
@@ -162,32 +146,34 @@ def _split_by_inbox(events: Iterable[Any]) -> list[dict[str, Any]]:
     ]
 
 
+_COLUMNS = rows.columns_of(LockedEvent, *rows.INBOX_TABLES)
 _HAS_ID = InboxEvent.event_id.in_(bindparam("events", expanding=True))
 _LOCATE = rows.select_by_event_id(*LOCATION_COLUMNS).where(_HAS_ID)
 _LOCK_OR_SKIP = CompiledStatement(
     rows.select_by_pk(InboxEvent.event_id).where(*rows.IS_LISTED).with_for_update(skip_locked=True)
 )
 _LOCK_ROWS = CompiledStatement(
-    rows.join_content(rows.select_by_pk(*columns_of(LockedEvent)))
+    rows.join_content(rows.select_by_pk(*_COLUMNS))
     .where(*rows.IS_LISTED)
     .order_by(InboxEvent.sequence_number)
     .with_for_update(),
     LockedEvent,
 )
 _LOCK_BY_ID = CompiledStatement(
-    rows.join_content(rows.select_by_event_id(*columns_of(LockedEvent)))
+    rows.join_content(rows.select_by_event_id(*_COLUMNS))
     .where(_HAS_ID)
     .order_by(InboxEvent.event_id)
     .with_for_update(),
     LockedEvent,
 )
-_SCHEDULED_COLUMNS = {
-    **{column.name: null() if column.nullable else literal(0) for column in InboxEvent.__table__.c},
-    **ScheduledEvent.__table__.c,
-    "key_hash": null(),
-}
+_SCHEDULED_COLUMNS = rows.columns_of(
+    LockedEvent,
+    ScheduledEvent.__table__,
+    **rows.missing_columns(ScheduledEvent.__table__),
+    key_hash=null(),
+)
 _LOCK_SCHEDULED = CompiledStatement(
-    select(*columns_of(LockedEvent, **_SCHEDULED_COLUMNS))
+    select(*_SCHEDULED_COLUMNS)
     .with_hint(ScheduledEvent, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
         ScheduledEvent.event_id.in_(bindparam("events", expanding=True)),

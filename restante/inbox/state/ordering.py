@@ -21,14 +21,14 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import Subquery, bindparam, select, union_all, update
 from sqlalchemy.dialects import mysql
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
-from restante.lifecycle import LockedEvent, State
+from restante.lifecycle import EventRow, State
 from restante.models.accounts import Project
 from restante.models.inbox import BlockedEvent, Inbox, InboxEvent, OrderingKey, QueueEntry
 from restante.models.types import not_null
@@ -64,7 +64,7 @@ class BlockedEventRow(NamedTuple):
 class NewHead(NamedTuple):
     """An event that has become the head of its key. A claim's fence is the base plus its generation."""
 
-    row: BlockedEventRow | LockedEvent
+    row: BlockedEventRow | EventRow
     fence_base: int
     ordering_gap: int | None
 
@@ -90,7 +90,7 @@ class LockedKey:
         """Return how many positions just before this one were not completed, or None for none."""
         return max(0, position - self.completed_sequence - 1) or None
 
-    def remove_head(self, head: LockedEvent) -> None:
+    def remove_head(self, head: EventRow) -> None:
         """Leave the key without a head. The next one gets higher fences than this one had."""
         self.fence = max(self.fence, not_null(head.fence_base) + head.claim_generation)
         self.head_sequence = None
@@ -103,12 +103,32 @@ OrderingKeyId = tuple[bytes, bytes, bytes]
 LockedKeys = Mapping[OrderingKeyId, LockedKey]
 
 
-def key_id(event: Any) -> OrderingKeyId:
-    """Return the id of the ordering key of a row with `recipient_id`, `project_id` and `key_hash`."""
-    return event.recipient_id, event.project_id, event.key_hash
+class KeyedRow(Protocol):
+    """Any row that names an ordering key, unless its `key_hash` is None."""
+
+    @property
+    def recipient_id(self) -> bytes: ...
+    @property
+    def project_id(self) -> bytes: ...
+    @property
+    def key_hash(self) -> bytes | None: ...
 
 
-def key_ids(events: Iterable[Any]) -> set[OrderingKeyId]:
+class OrderedEvent(KeyedRow, Protocol):
+    """Any row of an event with its positions in its inbox and in its ordering key."""
+
+    @property
+    def sequence_number(self) -> int: ...
+    @property
+    def ordering_sequence(self) -> int | None: ...
+
+
+def key_id(event: KeyedRow) -> OrderingKeyId:
+    """Return the id of an event's ordering key. Without a key, the id matches no row."""
+    return event.recipient_id, event.project_id, event.key_hash or b""
+
+
+def key_ids(events: Iterable[KeyedRow]) -> set[OrderingKeyId]:
     """Return the `key_id` of each event that has an ordering key."""
     return {key_id(event) for event in events if event.key_hash is not None}
 
@@ -144,8 +164,7 @@ def lock_keys(
     # One statement per key, in one round trip. With several keys in one statement, the database
     # may scan a small table and wait for other rows.
     results = _lock_statement(skip_locked=skip_locked).rows_for_each(session, group_by_key(ids))
-    keys = [LockedKey(*row) for rows in results for row in rows]
-    return {key.id: key for key in keys}
+    return {key.id: key for keys in results for key in keys}
 
 
 def lock_or_create_keys(
@@ -199,7 +218,7 @@ def save_keys(session: Session, keys: Iterable[LockedKey]) -> None:
     _SAVE.defer_merged(session, values)
 
 
-def block_events(session: Session, events: Iterable[Any]) -> None:
+def block_events(session: Session, events: Iterable[OrderedEvent]) -> None:
     """Queue events behind the heads of their keys, by their `ordering_sequence`."""
     _INSERT_BLOCKED.defer(
         session, [(*key_id(e), e.ordering_sequence, e.sequence_number) for e in events]
@@ -210,9 +229,9 @@ def advance_keys(
     session: Session,
     keys: LockedKeys,
     *,
-    leaving: Sequence[LockedEvent],
-    joining: Sequence[LockedEvent],
-    completed: Sequence[LockedEvent],
+    leaving: Sequence[EventRow],
+    joining: Sequence[EventRow],
+    completed: Sequence[EventRow],
 ) -> list[NewHead]:
     """Remove ended events from their keys, add redriven ones, and return the events to promote."""
     vacated, unblocked = [], []
@@ -247,7 +266,7 @@ def _take_successors(session: Session, keys: Sequence[LockedKey]) -> list[NewHea
     return [_make_head(key, row) for key, row in first]
 
 
-def _make_head(key: LockedKey, row: BlockedEventRow | LockedEvent) -> NewHead:
+def _make_head(key: LockedKey, row: BlockedEventRow | EventRow) -> NewHead:
     key.head_sequence = row.sequence_number
     gap = key.count_skipped(not_null(row.ordering_sequence))
     return NewHead(row, key.fence - row.claim_generation, gap)
@@ -300,7 +319,7 @@ def _identify(key: LockedKey) -> dict[str, Any]:
 
 
 @cache
-def _lock_statement(*, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
+def _lock_statement(*, skip_locked: bool) -> CompiledStatement[LockedKey]:
     return CompiledStatement(
         select(*(OrderingKey.__table__.c[column.name] for column in fields(LockedKey)))
         .with_hint(OrderingKey, "FORCE INDEX (PRIMARY)", "mysql")
@@ -309,7 +328,8 @@ def _lock_statement(*, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
             OrderingKey.project_id == bindparam("project"),
             OrderingKey.key_hash == bindparam("key"),
         )
-        .with_for_update(skip_locked=skip_locked)
+        .with_for_update(skip_locked=skip_locked),
+        LockedKey,
     )
 
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import Any
+from typing import Any, Protocol
 
-from sqlalchemy import Row, bindparam, delete, or_, select, update
+from sqlalchemy import Row, Select, bindparam, delete, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -20,7 +20,13 @@ from restante.inbox.events import indexes, page_size
 from restante.inbox.events.rows import select_by_pk
 from restante.inbox.state import locks, ordering, transitions
 from restante.inbox.state.append import lock_inboxes
-from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
+from restante.lifecycle import (
+    FINAL_STATES,
+    PENDING_STATES,
+    State,
+    Trigger,
+    effective_state,
+)
 from restante.models.accounts import Tenant
 from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
 from restante.storage.clock import database_now
@@ -34,13 +40,24 @@ RESUME_GRACE = timedelta(days=1)
 """How long the agents of a resumed tenant have to claim the events that grew old meanwhile."""
 
 
-def find_expiry(session: Session, row: Any) -> datetime | None:
+class ExpiringEvent(Protocol):
+    """Any row with the columns that decide when an event expires."""
+
+    @property
+    def available_at(self) -> datetime: ...
+    @property
+    def expires_at(self) -> datetime | None: ...
+    @property
+    def redriven(self) -> bool: ...
+
+
+def find_expiry(session: Session, row: ExpiringEvent) -> datetime | None:
     """Return when an event expires if it stays pending: at its deadline, or else by retention."""
     limits = context(session).limits
-    deadline: datetime | None = row.expires_at
-    if limits.retention_keeps_unsettled or getattr(row, "redriven", False):
+    deadline = row.expires_at
+    if limits.retention_keeps_unsettled or row.redriven:
         return deadline
-    retained_until: datetime = row.available_at + timedelta(seconds=limits.retention_seconds)
+    retained_until = row.available_at + timedelta(seconds=limits.retention_seconds)
     return min(retained_until, deadline or retained_until)
 
 
@@ -132,8 +149,12 @@ def archive(session: Session, recipient_id: bytes) -> int:
     changes = transitions.apply_trigger(session, locked, Trigger.RETENTION, note=REASON)
     transitions.release_keys(session, free, keys)
     expired = {change.row.sequence_number for change in changes}
-    current = [pending.get(row.event_id, row) for row in free]
-    final = {e.sequence_number for e in current if effective_state(e, locked.now) in FINAL_STATES}
+    final = {row.sequence_number for row in free if row.state in FINAL_STATES}
+    final |= {
+        row.sequence_number
+        for row in pending.values()
+        if effective_state(row, locked.now) in FINAL_STATES
+    }
     if moved := sorted(expired | final):
         _move_to_archive(session, recipient_id, moved, expired, locked.now)
     return len(moved)
@@ -196,7 +217,7 @@ def _load_oldest_cursor(session: Session, recipient_id: bytes) -> int:
     return int(session.execute(query).scalar_one())
 
 
-def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Any:
+def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Select[int, int, datetime]:
     return (
         select(InboxEvent.sequence_number, InboxEvent.state, InboxEvent.available_at)
         .where(

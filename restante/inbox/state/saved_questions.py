@@ -16,8 +16,9 @@ from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import rows
+from restante.inbox.events import lookup, rows
 from restante.inbox.events.answered_by import AnsweredBy
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.state import locks
 from restante.inbox.state.reports import parse_without_result
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State
@@ -65,10 +66,16 @@ def save_answer(
     _update_content(session, asker, answer=orjson.dumps(answer))
 
 
-def erase_question(session: Session, question: rows.LocatedEvent) -> None:
+def parse_answer(stored: bytes) -> dict[str, object]:
+    """Return the fields that `save_answer` has stored. The `result`, which is last, stays JSON text."""
+    result = stored.partition(b',"result":')[2].removesuffix(b"}")
+    return parse_without_result(stored) | {"result": orjson.Fragment(result)}
+
+
+def erase_question(session: Session, question: LocatedEvent[StoredRow]) -> None:
     """Delete the asker's copy of a question, of its result and of the person who answered."""
     if asker := lock_asker(session, question.event_id, question.row.envelope):
-        answer = rows.get_event(session, asker.event_id).row.answer
+        answer = lookup.get_event(session, asker.event_id, RowWithPayload).row.answer
         erased = answer and orjson.dumps(parse_without_result(answer) | {"answered_by": None})
         _update_content(session, asker, question=None, answer=erased)
 

@@ -6,7 +6,7 @@ its steps takes the whole list and picks what concerns it, so an event without a
 report or failure costs no statement for them.
 
 The end of a question ends the wait of the event that asked it, and the end of that event cancels its
-question (see `asks`).
+question (see `saved_questions`).
 
 Assignments and A2A tasks are in higher layers. They receive the same changes through
 `EngineContext.followers` (see `inform_followers`). A task ends with its event. An assignment ends too,
@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -36,7 +37,15 @@ from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.state import capacity, locks, ordering, reports, saved_questions
 from restante.inbox.state.locks import LockedEvents
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
-from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
+from restante.lifecycle import (
+    ENDED_STATES,
+    FINAL_STATES,
+    ClaimEnd,
+    EventRow,
+    LockedEvent,
+    State,
+    Trigger,
+)
 from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.models.types import not_null
 from restante.notifications.notify import notify, record_change
@@ -77,7 +86,7 @@ class Change(NamedTuple):
         question_id: The question that the event starts to wait for.
     """
 
-    row: LockedEvent
+    row: EventRow
     trigger: Trigger
     state: State
     due_at: datetime | None = None
@@ -92,6 +101,15 @@ class Change(NamedTuple):
     outage: str | None = None
     is_provisional: bool = False
     question_id: bytes | None = None
+
+    @property
+    def row_with_content(self) -> LockedEvent:
+        """The `row` with its envelope and options. Raises TypeError for a claim, which has neither."""
+        if not isinstance(self.row, LockedEvent):
+            raise TypeError(
+                "A claim does not lock the event's content, so its change cannot use it."
+            )
+        return self.row
 
     @property
     def is_reported_later(self) -> bool:
@@ -192,14 +210,16 @@ def change_states(
     _queue_for_followers(session, changes)
 
 
-def release_keys(session: Session, events: Iterable[Any], keys: ordering.LockedKeys) -> int:
+def release_keys(
+    session: Session, events: Iterable[locks.EventLocation], keys: ordering.LockedKeys
+) -> int:
     """Advance the keys that still have a completed head among these locked events. Return how many."""
     positions = {(key.recipient_id, key.head_sequence) for key in keys.values()}
     heads = [event for event in events if (event.recipient_id, event.sequence_number) in positions]
     acked = [
         row for row in locks.lock_rows(session, heads).values() if row.state == State.COMPLETED
     ]
-    indexes.delete_entries(session, [row._replace(due_at=indexes.AT_ONCE) for row in acked])
+    indexes.delete_entries(session, [replace(row, due_at=indexes.AT_ONCE) for row in acked])
     _advance_keys(session, [Change(row, Trigger.ACK, State.COMPLETED) for row in acked], keys)
     return len(acked)
 
@@ -211,7 +231,7 @@ def return_attempt(session: Session, row: LockedEvent) -> None:
 
 
 def request_cancel(
-    session: Session, row: LockedEvent, now: datetime, *, note: str, actor: str | None
+    session: Session, row: EventRow, now: datetime, *, note: str, actor: str | None
 ) -> None:
     """Ask the holder of a locked event's lease to stop. Only an ack then prevents the cancellation."""
     statement = rows.update_by_pk().where(*rows.WHERE_PK).values(cancel_requested=True)
@@ -276,10 +296,11 @@ def inform_followers(session: Session) -> None:
     """
     while changes := _FOR_FOLLOWERS.pop(session):
         for c in _in_state(changes, *ENDED_STATES):
-            if lifecycle.awaits_answer(c.row):
+            row = c.row_with_content
+            if lifecycle.awaits_answer(row):
                 _cancel_question(session, c)
-            if _has_asker(c.row) and not c.is_reported_later:
-                end_wait(session, c.row.event_id, c.row.envelope, c.state, c.result, c.answered_by)
+            if _has_asker(row) and not c.is_reported_later:
+                end_wait(session, row.event_id, row.envelope, c.state, c.result, c.answered_by)
         for follower in context(session).followers:
             follower(session, changes)
 
@@ -414,7 +435,7 @@ def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.Lo
     leaving = [change.row for change in _in_state(keyed, *FINAL_STATES)]
     leaving += [row for row in quarantined if row.project_id not in holding]
     joining = [
-        c.row._replace(state=c.state, due_at=c.due_at) for c in _in_state(keyed, State.WAITING)
+        replace(c.row, state=c.state, due_at=c.due_at) for c in _in_state(keyed, State.WAITING)
     ]
     completed = [change.row for change in _in_state(keyed, State.COMPLETED)]
     heads = ordering.advance_keys(
@@ -447,7 +468,7 @@ def _record_failures(session: Session, changes: Sequence[Change], now: datetime)
     quarantined = State.QUARANTINED
     failed = [
         failures.FailedEvent(
-            c.row,
+            c.row_with_content,
             c.failure,
             c.row.attempts,
             c.reason if c.state is quarantined else None,
@@ -471,7 +492,7 @@ def _update_lapses(session: Session, changes: Sequence[Change], now: datetime) -
         lapses.delete_lapses(
             session, [c.row.event_id for c in left if c.trigger is Trigger.REDRIVE]
         )
-        ended = [change.row for change in _in_state(left, *FINAL_STATES)]
+        ended = [change.row_with_content for change in _in_state(left, *FINAL_STATES)]
         unreported = _end_holds(session, ended)
         # A discard confirms the failure. After any other ending, the worker may only have slept.
         discarded = {c.row.event_id for c in left if c.trigger is Trigger.DISCARD}
@@ -516,10 +537,11 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
 def _tell_producers(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Send the delivery reports of ended events, and wake the requests that wait for them."""
     for change in _in_state(changes, *ENDED_STATES):
-        if change.row.options is not None and not change.is_reported_later:
+        row = change.row_with_content
+        if row.options is not None and not change.is_reported_later:
             reports.report_outcome(
                 session,
-                change.row,
+                row,
                 change.state,
                 now,
                 reason=change.reason,
@@ -538,7 +560,7 @@ def _write_notifications(session: Session, changes: Sequence[Change]) -> None:
 
 def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Update the metrics, and the estimates of pending and claimed events."""
-    groups: dict[tuple[bytes, bytes, Trigger], list[LockedEvent]] = defaultdict(list)
+    groups: dict[tuple[bytes, bytes, Trigger], list[EventRow]] = defaultdict(list)
     for change in changes:
         groups[change.row.recipient_id, change.row.project_id, change.trigger].append(change.row)
     for (recipient_id, project_id, trigger), events in groups.items():
@@ -551,7 +573,7 @@ def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -
 
 
 def _record_metrics(
-    session: Session, trigger: Trigger, events: Sequence[LockedEvent], source: MetricSource
+    session: Session, trigger: Trigger, events: Sequence[EventRow], source: MetricSource
 ) -> None:
     recipient_id, count = source.recipient_id, len(events)
     if trigger is Trigger.CLAIM:
@@ -595,7 +617,7 @@ def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
         if c.row.claim_only
         or c.row.has_task
         or (c.state in ENDED_STATES and c.row.claim_ended_by == ClaimEnd.ASKED)
-        or (c.state in ENDED_STATES and c.row.options and _has_asker(c.row))
+        or (c.state in ENDED_STATES and _has_asker(c.row_with_content))
     ]
     if followed:
         _FOR_FOLLOWERS.setdefault(session, []).extend(followed)

@@ -21,10 +21,10 @@ from blueprints.producers.schemas import (
     build_publications,
 )
 from restante.errors import ValidationFailed
-from restante.inbox.events.envelope import serialize_event
+from restante.inbox.events.envelope import build_event_fields, serialize_event
 from restante.inbox.events.json_text import iter_members
 from restante.inbox.events.publication import Publication
-from restante.inbox.leasing.claim_id import serialize_claimed_event
+from restante.inbox.leasing.claimed_event import serialize_claimed_event
 from restante.lifecycle import STATUS_BY_STATE, State
 from tests.support.json_texts import OBJECTS, SCALARS, TEXT, VALUES, arrays, padded
 
@@ -182,7 +182,7 @@ def test_batch_agrees_with_validating_each_item(member: str, items: list[str]) -
 
 
 _TIMES = st.datetimes(datetime(1970, 1, 1), datetime(9000, 1, 1))
-_NUMBERS = st.integers(0, 2**62)
+_NUMBERS = st.integers(1, 2**62)
 _ROWS = st.builds(
     SimpleNamespace,
     event_id=st.binary(min_size=16, max_size=16),
@@ -226,7 +226,7 @@ def test_event_text_agrees_with_building_a_dict(
         "redriven": bool(row.redriven),
         "payload": json.loads(payload or "null"),
     }
-    assert json.loads(serialize_event(row, envelope, stored, status=state)) == plain
+    assert json.loads(serialize_event(build_event_fields(row, envelope, state), stored)) == plain
 
     content = SimpleNamespace(envelope=envelope, payload=stored, progress=None, answer=None)
     claimed = json.loads(

@@ -8,7 +8,10 @@ from typing import Any
 import pytest
 
 from restante.errors import CursorGone, NotFound, StaleClaim
-from restante.inbox.events.rows import get_event
+from restante.inbox.events.lookup import (
+    RowWithPayload,
+    get_event,
+)
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Release
 from restante.inbox.state.timers import MAX_IN_GROUP
@@ -78,7 +81,9 @@ def test_each_ack_keeps_its_own_result(inbox: AgentInbox, tenant: Tenant) -> Non
     cases = list(zip(inboxes, held, results, strict=True))
     run_group(inbox, settle_and_claim, *(exchange_request(i, ack(e, r)) for i, e, r in cases))
     for recipient, event, result in cases:
-        stored = recipient.run(lambda session, event=event: get_event(session, event.id))
+        stored = recipient.run(
+            lambda session, event=event: get_event(session, event.id, RowWithPayload)
+        )
         assert (stored.state, stored.row.result, stored.row.payload) == (
             State.COMPLETED,
             result,

@@ -17,8 +17,9 @@ from restante.accounts.clients import get_client
 from restante.coordination.assignments import AssignmentRequest, assign
 from restante.erasure.events import erase_event
 from restante.errors import RestanteError
-from restante.inbox.events import rows
+from restante.inbox.events import lookup
 from restante.inbox.events.failures import Failure
+from restante.inbox.events.lookup import RowWithPayload
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.member_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
@@ -109,7 +110,9 @@ class ReportedEvent(PlainEvent):
 class AwaitedEvent(PlainEvent):
     def publish(self) -> bytes:
         event_id = super().publish()
-        self.inbox.run(lambda s: awaited_events.mark_awaited(s, rows.get_event(s, event_id)))
+        self.inbox.run(
+            lambda s: awaited_events.mark_awaited(s, lookup.get_event(s, event_id, RowWithPayload))
+        )
         return event_id
 
     def check(self, target: Status) -> None:
@@ -281,7 +284,7 @@ def test_transition_has_all_its_consequences(
 
 
 def check_derived_rows(event: PlainEvent, target: Status) -> None:
-    stored = event.inbox.run(lambda session: rows.get_event(session, event.id))
+    stored = event.inbox.run(lambda session: lookup.get_event(session, event.id, RowWithPayload))
     assert STATUS_BY_STATE[stored.state] is target
     assert event.inbox.run(lambda session: find_wrong_entries(session.connection())) == []
     since = event.read(select(EventFailure.quarantined_at).filter_by(event_id=event.id))

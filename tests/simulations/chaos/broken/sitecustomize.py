@@ -66,7 +66,7 @@ def expire_without_recheck(timers: Any) -> None:
     """Expire events that were due earlier, without checking them again."""
     locks, rows = timers.locks, timers.locks.rows
     event_id = locks.InboxEvent.event_id
-    query = rows.join_content(rows.select_by_event_id(*locks.columns_of(locks.LockedEvent)))
+    query = rows.join_content(rows.select_by_event_id(*locks._COLUMNS))
 
     def lock_late(session: Any, events: Any, *, skip_locked: bool) -> Any:
         listed = query.where(event_id.in_([e.event_id for e in events]))
@@ -130,13 +130,14 @@ def stale_ordering_keys(requests: Any) -> None:
 
 def resume_after_takeover(resume: Any) -> None:
     """Resume an event although another consumer has claimed it since, or still holds it."""
+    from restante.inbox.events.lookup import StoredRow, get_event  # noqa: PLC0415 - as above
     from restante.lifecycle import TRANSITIONS, State, Trigger  # noqa: PLC0415 - as above
 
     resolve, allowed = resume._resolve_lapse, TRANSITIONS[Trigger.RESUME]
 
     def ignore_later_claims(session: Any, claim: Any, lapse: Any, *more: Any, **named: Any) -> Any:
         TRANSITIONS[Trigger.RESUME] = allowed._replace(sources=(*allowed.sources, State.CLAIMED))
-        newest = resume.rows.get_event(session, lapse.event_id).row.claim_generation
+        newest = get_event(session, lapse.event_id, StoredRow).row.claim_generation
         return resolve(session, claim, lapse._replace(generation=newest), *more, **named)
 
     resume._resolve_lapse = ignore_later_claims
