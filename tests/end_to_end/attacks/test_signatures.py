@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.end_to_end.attacks.target_server import SCOPES, Attacker
+from tests.end_to_end.attacks.target_server import SCOPES, TargetServer, TargetTenant
 from tests.support.serving import LiveServer
 from tests.support.signer import COMPONENTS, b64, public_jwk
 from tests.support.signing_caller import SigningCaller, add_signing_key
@@ -29,10 +29,14 @@ STATS = "A/inbox/stats"
 
 
 @pytest.fixture
-def dora(alice: Attacker) -> SigningCaller:
+def strict(target_server: TargetServer) -> TargetTenant:
+    return target_server.tenant(require_signatures=True)
+
+
+@pytest.fixture
+def dora(strict: TargetTenant) -> SigningCaller:
     """Return an agent that must sign requests, with a shared secret and one pending event."""
-    tenant = alice.target_server.tenant(require_signatures=True)
-    who = tenant.agent(*SCOPES)
+    who = strict.agent(*SCOPES)
     one = add_signing_key(who.signed_in(" ".join(SCOPES)))
     body = json.dumps({"project": "a", "type": "t", "payload": {}}).encode()
     response = one.call("POST", "A/events", body)
@@ -182,11 +186,12 @@ def test_unsigned_query_is_rejected(dora: SigningCaller) -> None:
     assert dora.send("GET", "A/inbox?limit=1", b"", signed).status_code == 200
 
 
-def test_key_of_another_client_is_rejected(dora: SigningCaller) -> None:
+def test_key_of_another_client_is_rejected(
+    dora: SigningCaller, target_server: TargetServer, strict: TargetTenant
+) -> None:
     """Foreign and unknown keys get the same response."""
-    target_server = dora.caller.target_server
     foreign = add_signing_key(target_server.tenant().agent(*SCOPES).signed_in())
-    beside = add_signing_key(dora.caller.tenant.agent(*SCOPES).signed_in())
+    beside = add_signing_key(strict.agent(*SCOPES).signed_in())
     responses = [
         SigningCaller(dora.caller, key_id, dora.signer.key).call("GET", STATS)
         for key_id in (foreign.signer.key_id, beside.signer.key_id, unknown_id("key"), "nonsense")
@@ -203,13 +208,13 @@ def test_key_of_another_client_is_rejected(dora: SigningCaller) -> None:
     assert there.problem == nowhere.problem == "404 not-found"
 
 
-def test_mismatched_algorithm_is_rejected(dora: SigningCaller) -> None:
+def test_mismatched_algorithm_is_rejected(dora: SigningCaller, strict: TargetTenant) -> None:
     for alg in ("ed25519", "none", "rsa-v1_5-sha256", "hmac-sha512", ""):
         response = dora.call("GET", STATS, more=f';alg="{alg}"')
         assert response.problem == "401 signature-alg-mismatch"
     assert dora.call("GET", STATS, more=';alg="hmac-sha256"').status_code == 200
     key = rsa.generate_private_key(65537, 2048)
-    who = dora.caller.tenant.agent(*SCOPES)
+    who = strict.agent(*SCOPES)
     mine = add_signing_key(who.signed_in(" ".join(SCOPES)), key)
     assert mine.call("GET", STATS).status_code == 200
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
