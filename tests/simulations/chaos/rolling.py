@@ -17,7 +17,7 @@ from restante.storage.engine import make_engine
 from restante_server import migrate
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.simulations.chaos.run import Report, run_faults
-from tests.simulations.chaos.system import SystemUnderTest, Workload, system
+from tests.simulations.chaos.system import ChaosWorkload, SystemUnderTest, system
 from tests.support.databases.schemas import write_next_release
 from tests.support.programs.unavailable import Unavailable
 
@@ -60,7 +60,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         with (
             tempfile.TemporaryDirectory(prefix="restante-rolling-") as folder,
             system(
-                args.backend, Path(folder), seed=seed, workload=Workload(), web_nodes=2
+                args.backend, Path(folder), seed=seed, workload=ChaosWorkload(), web_nodes=2
             ) as deployment,
         ):
             report = roll(deployment, args.seconds)

@@ -37,7 +37,7 @@ from tests.simulations.chaos.faults import (
 )
 from tests.simulations.chaos.history import Call
 from tests.simulations.chaos.producer import BAD_WEBHOOK_ATTEMPTS
-from tests.simulations.chaos.system import SystemUnderTest, Workload, system
+from tests.simulations.chaos.system import ChaosWorkload, SystemUnderTest, system
 from tests.support.programs.unavailable import Unavailable
 from tests.support.waiting import WaitTimeout, wait_until
 
@@ -381,7 +381,7 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
             args.backend,
             folder,
             seed=seed,
-            workload=Workload(),
+            workload=ChaosWorkload(),
             broken=args.broken,
             options=args.server_option,
             **more,

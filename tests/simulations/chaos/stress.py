@@ -16,9 +16,9 @@ from pathlib import Path
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.simulations.chaos.aborted_runs import folder_of_run
 from tests.simulations.chaos.run import check_run
-from tests.simulations.chaos.system import Workload, system
+from tests.simulations.chaos.system import ChaosWorkload, system
 
-WORKLOAD = Workload(
+WORKLOAD = ChaosWorkload(
     connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1, webhooks=0
 )
 

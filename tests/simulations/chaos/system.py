@@ -64,7 +64,7 @@ BROKEN = Path(__file__).parent / "broken"
 
 
 @dataclass(frozen=True, slots=True)
-class Workload:
+class ChaosWorkload:
     """The clients of a run. There is also one operator.
 
     Attributes:
@@ -91,7 +91,7 @@ class WorkloadAccounts:
     producer: EnrolledClient
 
 
-def create_clients(database: Database, workload: Workload) -> WorkloadAccounts:
+def create_clients(database: Database, workload: ChaosWorkload) -> WorkloadAccounts:
     """Create the tenant, the agents and the service with the scopes that the clients need."""
     tenant, grants = enroll_tenant(database, PROJECT), verbs(PROJECT, *AGENT_VERBS, "callback")
     agents = [tenant.agent(*grants) for _ in range(workload.agents + workload.webhooks)]
@@ -105,7 +105,7 @@ class SystemUnderTest:
     backend: str
     folder: Path
     seed: int
-    workload: Workload
+    workload: ChaosWorkload
     storage: Storage
     nodes: list[LiveServer]
     web_proxies: list[Proxy]
@@ -220,7 +220,7 @@ def system(
     folder: Path,
     *,
     seed: int,
-    workload: Workload,
+    workload: ChaosWorkload,
     broken: str | None = None,
     server: DatabaseServer | None = None,
     database: str = DATABASE,

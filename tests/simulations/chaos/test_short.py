@@ -15,7 +15,7 @@ from tests.simulations.chaos import run
 from tests.simulations.chaos.faults import CRASHES
 from tests.simulations.chaos.history import Outcome
 from tests.simulations.chaos.run import run_faults
-from tests.simulations.chaos.system import Workload, system
+from tests.simulations.chaos.system import ChaosWorkload, system
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="injects faults under load for minutes")
@@ -29,7 +29,7 @@ FAULTS = (*CRASHES, "clients drop_responses", "database cut off", "database drop
 @pytest.mark.servers_only
 @pytest.mark.timeout(600)
 def test_guarantees_hold_under_faults(backend: str, tmp_path: Path) -> None:
-    workload = Workload(producers=1, gap_seconds=0.4, consumers=3, readers=1, webhooks=1)
+    workload = ChaosWorkload(producers=1, gap_seconds=0.4, consumers=3, readers=1, webhooks=1)
     with system(backend, tmp_path, seed=SEED, workload=workload) as deployment:
         report = run_faults(deployment, FAULTS, pace=PACE)
     say("\n".join(report.lines()))
@@ -50,6 +50,6 @@ def test_run_fails_if_the_system_does_not_recover(
         monkeypatch.setattr(run, "QUIET_SECONDS", 1)
 
     monkeypatch.setattr(run, "inject", stop_producers)
-    workload = Workload(producers=1, slow_share=0, readers=0, webhooks=0)
+    workload = ChaosWorkload(producers=1, slow_share=0, readers=0, webhooks=0)
     with system("sqlite", tmp_path, seed=SEED, workload=workload) as deployment:
         assert run_faults(deployment, ["client stopped"]).found[0].rule == "enough_work"
