@@ -18,7 +18,7 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.agents.settle import SettleRequest, SettleResult, parse_failure, settle_then_claim
+from blueprints.agents.settle import SettleRequest, SettleResult, parse_failure, run_exchange
 from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
 from blueprints.api_common.parsing import traceparent
@@ -166,7 +166,7 @@ class ClaimResponse(ResponseModel):
     )
     spent: bool = Field(
         default=False,
-        description="True if this `claim_id` was used before and all of its leases have ended. "
+        description="True if this `claim_id` was repeated or resumed, and has no live lease. "
         "Claim again with a new `claim_id`.",
     )
 
@@ -209,8 +209,8 @@ class ReleaseClaimsResponse(ResponseModel):
     "cannot claim an event until its lease (visibility timeout) expires. Acknowledge, release or "
     "reject each event before then, or renew the lease.\n\n"
     "Events are returned by highest priority, then by lowest sequence number. Set `wait_seconds` "
-    "to long-poll. A request that repeats a `claim_id` claims nothing new and returns the events "
-    "that the original claim still holds.\n\n"
+    "to long-poll. A request that repeats a `claim_id` with the same `consumer` claims nothing "
+    "new, and returns the events that the original claim still holds.\n\n"
     "To save a request, include `ack`, `release`, `reject` or `renew` as you would to settle "
     "events in a batch. The server applies them first and commits them before a long poll waits. "
     "They stand even if nothing can be claimed, and a 410 response includes their `results`.",
@@ -278,7 +278,7 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     started_at = monotonic()
     is_abandoned = body.wait_seconds > 0 and call.is_client_gone()
     claim = None if is_abandoned or body.resume else options
-    (settled_at, results), result = settle_then_claim(call, body, claim)
+    (settled_at, results), result = run_exchange(call, body, claim)
     if body.resume:
         result = _resume(call, body.resume, options)
     if body.renew and settled_at < started_at:

@@ -20,7 +20,7 @@ from blueprints.api_common.call import REVALIDATE_HEADERS
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
 from restante.ids import Prefix, parse_id
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.reading.event_counts import load_stats
 from restante.inbox.reading.read import ReadRequest, read_event, read_page
 from restante.permissions.scopes import SLUG, ScopeAction

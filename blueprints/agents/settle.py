@@ -451,7 +451,7 @@ def build_settlements(items: Sequence[BatchItem]) -> list[Settlement | None]:
     ]
 
 
-def settle_then_claim(
+def run_exchange(
     call: ApiRequest, body: SettleRequest, claim: ClaimOptions | None = None
 ) -> tuple[Settled, ClaimResult | None]:
     """Apply a batch of settlements and then a claim, which shares their last transaction.
@@ -613,8 +613,8 @@ def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiRespo
     "/inbox/settle",
     summary="Settle events in a batch",
     description=f"Acknowledges, releases, rejects or renews up to {MAX_SETTLEMENTS:,} events in "
-    "one request. Each item succeeds or fails independently. A duplicate event ID fails the "
-    "whole request.",
+    "one request. Each item succeeds or fails independently. A body that does not match the "
+    "schema and its limits, or that repeats an event ID, fails as a whole.",
     examples={
         "mixed": {
             "ack": [{"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"ok": True}}],
@@ -636,7 +636,7 @@ def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiRespo
 )
 def settle_events(call: ApiRequest, body: SettleRequest) -> ApiResponse[SettleResponse]:
     """Apply a batch of settlements, each of which succeeds or fails independently."""
-    settled, _ = settle_then_claim(call, body)
+    settled, _ = run_exchange(call, body)
     return ApiResponse({"results": settled.results})
 
 

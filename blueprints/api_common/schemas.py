@@ -120,7 +120,7 @@ class Event(ResponseModel):
     )
     payload: dict[str, Any] | None = Field(
         description="The JSON object exactly as it was published. Null for a completed event, "
-        "and for a quarantined event in an inbox page."
+        "and for a quarantined event when its agent reads it."
     )
 
 

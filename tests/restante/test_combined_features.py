@@ -29,7 +29,7 @@ ALL_OUTCOMES = frozenset({"completed", "quarantined", "cancelled", "expired"})
 
 
 def list_reports(producer: AgentInbox) -> list[tuple[str, str]]:
-    payloads = [event.told["payload"] for event in producer.take(limit=100)]
+    payloads = [event.json["payload"] for event in producer.take(limit=100)]
     return [(payload["status"], payload["reason"]) for payload in payloads]
 
 
@@ -65,7 +65,7 @@ def test_claim_returns_the_report_that_its_settlement_causes(inbox: AgentInbox) 
     (outcome,) = run_group(
         inbox, settle_and_claim, exchange_request(inbox, Ack(inbox.take_one().id, 1))
     )
-    assert [Event.of(text).told["type"] for text in outcome.claimed.events] == ["delivery_report"]
+    assert [Event.of(text).json["type"] for text in outcome.claimed.events] == ["delivery_report"]
 
 
 # The work of a removed agent ends.
@@ -190,7 +190,7 @@ def test_amended_head_stays_first_even_if_it_fails_again(database: Database) -> 
     assert (copy.id, count_late(inbox, copy_id)) == (copy_id, 0)
     correct(inbox, copy_id)
     inbox.publish(ordering_key="k")
-    claims = [event.told for event in (original, copy, *drain(inbox))]
+    claims = [event.json for event in (original, copy, *drain(inbox))]
     assert [claim["ordering_sequence"] for claim in claims] == [1, 1, 1, 2, 3, 4]
     assert [claim["sequence_number"] for claim in claims] == [1, 4, 5, 2, 3, 6]
     assert [claim["fence"] for claim in claims] == [1, 2, 3, 4, 5, 6]
@@ -206,7 +206,7 @@ def test_amended_copy_keeps_its_position_among_waiting_events(database: Database
     with pytest.raises(LaterSettled):
         inbox.redrive(copy_id)
     inbox.redrive(copy_id, force=True)
-    assert [event.told["ordering_sequence"] for event in drain(inbox)] == [3, 1, 4]
+    assert [event.json["ordering_sequence"] for event in drain(inbox)] == [3, 1, 4]
 
 
 def test_erasing_an_amended_head_keeps_its_key_for_the_next_event(database: Database) -> None:
@@ -214,7 +214,7 @@ def test_erasing_an_amended_head_keeps_its_key_for_the_next_event(database: Data
     correct(inbox, original.id)
     inbox.run(lambda s: erase_event(s, inbox.tenant.admin, original.id, "Asked."))
     inbox.publish(ordering_key="k")
-    assert [event.told["ordering_sequence"] for event in drain(inbox)] == [2, 3]
+    assert [event.json["ordering_sequence"] for event in drain(inbox)] == [2, 3]
 
 
 # An event that is superseded under a lease may finish, but is not retried.

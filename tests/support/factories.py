@@ -73,7 +73,7 @@ class Event:
 
     id: bytes
     generation: int
-    told: dict[str, Any] = field(repr=False)
+    json: dict[str, Any] = field(repr=False)
 
     @classmethod
     def of(cls, text: bytes) -> Event:

@@ -7,5 +7,5 @@ The endpoints call `exchange`, which runs both for a group of requests.
 - During a lease: `live_claims` lists what an agent holds, and `resume` restores a lapsed lease.
 - Settling: `fence` locks the events, and `report_locks` the inboxes of their producers. `schemas`
   validates errors and reports. `ask` releases an event with a question.
-- Without a lease: `commit` (by cursor), `dismiss` (a delivery report) and `member_release`.
+- Without a lease: `cursor_commit`, `dismiss` (a delivery report) and `member_release`.
 """

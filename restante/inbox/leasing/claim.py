@@ -1,7 +1,8 @@
 """Claim events under a lease (visibility timeout).
 
 Start with `_serve`. Concurrent claims get different events and do not wait for each other. A list
-of claims is served with one set of statements.
+of claims is served with one set of statements. HTTP requests reach `serve_claims` through `exchange`,
+and `claim` serves a single claim for callers inside the server.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class ClaimResult:
         claimable: The number of events that are still claimable, up to `count_cap`.
         reason: Why the agent may not claim at the moment: `paused`, `throttled` or `in_flight`.
         throttled_until: The end of the agent's hour, if `reason` is `throttled`.
-        spent: True if the claim id was used before and none of its leases is still live.
+        spent: True if the claim id was repeated or resumed, and has no live lease.
         error: Set if the request's cursor or epoch is no longer valid. Nothing was claimed then.
     """
 
@@ -198,7 +199,7 @@ def _serve(session: Session, claims_by_inbox: dict[bytes, list[Claim]]) -> None:
         _grant_leases(session, served, now)
         _serialize_events(session, served, now)
     for inbox in inboxes:
-        _record_empty_claims(session, inbox)
+        _free_unused_claim_ids(session, inbox)
         _count_against_throttle(session, inbox)
         _complete_results(session, inbox)
 
@@ -269,12 +270,12 @@ def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
 def _list_repeats(session: Session, inboxes: Sequence[_Inbox]) -> set[claim_ids.ClaimKey]:
     """Return the claims whose id is known to have taken events before.
 
-    A claim that is about to record its id is not looked up: if it is a repeat, that INSERT fails
-    and the transaction is retried. The others are looked up after the summary, so they see the
-    record of any events that it lacks.
+    Repeats are rare, so most claims save this query. If an inbox has events to take, `_lock_events`
+    inserts its claims' ids. For a repeat, that INSERT fails, and the retried transaction finds the
+    id here. The lookup follows the summary, so it sees the claim of any events that the summary lacks.
     """
-    unrecorded = [i for i in inboxes if retry_count(session) or not i.has_events_to_take]
-    keys = [item.key for inbox in unrecorded for item in inbox.claims if item.request.claim_id]
+    to_check = [i for i in inboxes if retry_count(session) or not i.has_events_to_take]
+    keys = [item.key for inbox in to_check for item in inbox.claims if item.request.claim_id]
     return claim_ids.list_recorded(session, keys)
 
 
@@ -325,8 +326,8 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
         notify(session, inbox.agent_id, project_id)
 
 
-def _record_empty_claims(session: Session, inbox: _Inbox) -> None:
-    """Free the ids of the claims that looked for events and got none."""
+def _free_unused_claim_ids(session: Session, inbox: _Inbox) -> None:
+    """Free the ids of the claims that looked for events and got none, and count the miss."""
     if inbox.locked is None:
         return
     for item in inbox.admitted:

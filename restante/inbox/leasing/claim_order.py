@@ -45,10 +45,10 @@ class ClaimCandidateRow(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class ClaimableRow(EventRow):
-    """A locked event, and the database's time at the start of the statement that locked it.
+    """An event's locked row, and the database's time at the start of the statement that locked it.
 
-    Its content is not locked. A request that waits for the event's outcome writes to that row, and
-    must not make claims skip the event.
+    Unlike a `LockedEvent`, it has no envelope, because `event_content` is not locked. A request that
+    waits for the event's outcome writes to that table, and must not make claims skip the event.
     """
 
     read_at: datetime

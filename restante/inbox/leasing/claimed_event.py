@@ -1,4 +1,8 @@
-"""Serialise a claimed event, as claims, their retries and the list of live claims return it."""
+"""Serialise a claimed event, as claims, their retries and the list of live claims return it.
+
+A new field also belongs in `ClaimedEvent` and its example in `blueprints.api_common.schemas`, and in
+the Python SDK's `ClaimedEvent`. `python -m tests.sdk.js.wire_types` updates the TypeScript types.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes, lookup, rows
 from restante.inbox.events.lookup import RowWithPayload
-from restante.inbox.leasing.commit import complete_unclaimed
+from restante.inbox.leasing.cursor_commit import complete_unclaimed
 from restante.inbox.state import locks, reports
 from restante.lifecycle import State
 from restante.models.inbox import EventContent, QueueEntry

@@ -1,6 +1,7 @@
 """Settle and claim for a group of requests, with one set of statements (see `storage.group_commit`).
 
-The claim and settle endpoints all run `settle_and_claim`. A request may leave out either half.
+The claim and settle endpoints run `settle_and_claim`. A request may leave out either half.
+Only a release with a question takes another way, through `ask`, because it also publishes.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Change the state of events. No other module updates that column.
 
-An operation locks its events (`locks`), decides on a `Change` for each (`decide`), and passes them
-to `change_states`. That function writes the rows and everything that follows from them. Each of
-its steps takes the whole list and picks what concerns it, so an event without an ordering key,
-report or failure costs no statement for them.
+An operation locks its events, builds a `Change` for each, and passes them to `change_states`. Most
+use `locks` and `decide` for that. Claims and acks have only one outcome, so they need no decision.
+
+`change_states` writes the rows and everything that follows from them. Each of its steps takes the
+whole list and picks what concerns it, so an event without an ordering key, report or failure costs
+no statement for them.
 
 The end of a question ends the wait of the event that asked it, and the end of that event cancels its
 question (see `saved_questions`).
@@ -103,13 +105,9 @@ class Change(NamedTuple):
     question_id: bytes | None = None
 
     @property
-    def row_with_content(self) -> LockedEvent:
-        """The `row` with its envelope and options. Raises TypeError for a claim, which has neither."""
-        if not isinstance(self.row, LockedEvent):
-            raise TypeError(
-                "A claim does not lock the event's content, so its change cannot use it."
-            )
-        return self.row
+    def row_with_content(self) -> LockedEvent | None:
+        """The `row` with its envelope and options. None for a claim, which does not lock them."""
+        return self.row if isinstance(self.row, LockedEvent) else None
 
     @property
     def is_reported_later(self) -> bool:
@@ -296,7 +294,7 @@ def inform_followers(session: Session) -> None:
     """
     while changes := _FOR_FOLLOWERS.pop(session):
         for c in _in_state(changes, *ENDED_STATES):
-            row = c.row_with_content
+            row = not_null(c.row_with_content)
             if lifecycle.awaits_answer(row):
                 _cancel_question(session, c)
             if _has_asker(row) and not c.is_reported_later:
@@ -468,7 +466,7 @@ def _record_failures(session: Session, changes: Sequence[Change], now: datetime)
     quarantined = State.QUARANTINED
     failed = [
         failures.FailedEvent(
-            c.row_with_content,
+            not_null(c.row_with_content),
             c.failure,
             c.row.attempts,
             c.reason if c.state is quarantined else None,
@@ -492,7 +490,7 @@ def _update_lapses(session: Session, changes: Sequence[Change], now: datetime) -
         lapses.delete_lapses(
             session, [c.row.event_id for c in left if c.trigger is Trigger.REDRIVE]
         )
-        ended = [change.row_with_content for change in _in_state(left, *FINAL_STATES)]
+        ended = [not_null(change.row_with_content) for change in _in_state(left, *FINAL_STATES)]
         unreported = _end_holds(session, ended)
         # A discard confirms the failure. After any other ending, the worker may only have slept.
         discarded = {c.row.event_id for c in left if c.trigger is Trigger.DISCARD}
@@ -537,7 +535,7 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
 def _tell_producers(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Send the delivery reports of ended events, and wake the requests that wait for them."""
     for change in _in_state(changes, *ENDED_STATES):
-        row = change.row_with_content
+        row = not_null(change.row_with_content)
         if row.options is not None and not change.is_reported_later:
             reports.report_outcome(
                 session,
@@ -617,7 +615,7 @@ def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
         if c.row.claim_only
         or c.row.has_task
         or (c.state in ENDED_STATES and c.row.claim_ended_by == ClaimEnd.ASKED)
-        or (c.state in ENDED_STATES and _has_asker(c.row_with_content))
+        or (c.state in ENDED_STATES and _has_asker(not_null(c.row_with_content)))
     ]
     if followed:
         _FOR_FOLLOWERS.setdefault(session, []).extend(followed)

@@ -263,7 +263,7 @@ export interface ClaimResponse {
   /** Present if `reason` is `throttled`. The time when the hour ends. */
   throttled_until?: string | null;
   /**
-   * True if this `claim_id` was used before and all of its leases have ended. Claim again with a new `claim_id`.
+   * True if this `claim_id` was repeated or resumed, and has no live lease. Claim again with a new `claim_id`.
    * Defaults to `false`.
    */
   spent?: boolean;
@@ -422,8 +422,8 @@ export interface Event {
   /** Present if a schedule published the event. */
   schedule?: ScheduleOccurrence | null;
   /**
-   * The JSON object exactly as it was published. Null for a completed event, and for a quarantined event in an
-   * inbox page.
+   * The JSON object exactly as it was published. Null for a completed event, and for a quarantined event when its
+   * agent reads it.
    */
   payload: JsonObject | null;
 }

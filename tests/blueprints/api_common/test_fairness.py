@@ -83,7 +83,7 @@ def test_one_event_does_not_make_every_held_poll_query(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     count, attempts, hub = 4 * MAX_CONCURRENT_ATTEMPTS, [], world.state.hub
-    settle_then_claim, raw_id = claim.settle_then_claim, decode_id(Prefix.AGENT, alice.id)
+    run_exchange, raw_id = claim.run_exchange, decode_id(Prefix.AGENT, alice.id)
 
     may_attempt = threading.Event()
     may_attempt.set()
@@ -91,12 +91,12 @@ def test_one_event_does_not_make_every_held_poll_query(
     def count_attempt(*args: object) -> object:
         attempts.append(args)
         may_attempt.wait(PATIENCE_SECONDS)
-        return settle_then_claim(*args)
+        return run_exchange(*args)
 
     def count_held() -> int:
         return sum(group.size for group in list(hub.polls._groups.values()))
 
-    monkeypatch.setattr(claim, "settle_then_claim", count_attempt)
+    monkeypatch.setattr(claim, "run_exchange", count_attempt)
     with ThreadPoolExecutor(count) as threads:
         try:
             polls = []

@@ -25,7 +25,7 @@ from restante.inbox.events.envelope import build_event_fields, serialize_event
 from restante.inbox.events.json_text import iter_members
 from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.claimed_event import serialize_claimed_event
-from restante.lifecycle import STATUS_BY_STATE, State
+from restante.lifecycle import STATUS_BY_STATE, EventRow, State
 from tests.support.json_texts import OBJECTS, SCALARS, TEXT, VALUES, arrays, padded
 
 KEPT = frozenset({"payload", "result"})
@@ -184,9 +184,9 @@ def test_batch_agrees_with_validating_each_item(member: str, items: list[str]) -
 _TIMES = st.datetimes(datetime(1970, 1, 1), datetime(9000, 1, 1))
 _NUMBERS = st.integers(1, 2**62)
 _ROWS = st.builds(
-    SimpleNamespace,
+    EventRow,
     event_id=st.binary(min_size=16, max_size=16),
-    sequence_number=st.none() | _NUMBERS,
+    sequence_number=st.just(0) | _NUMBERS,
     attempts=st.integers(0, 100),
     max_attempts=st.integers(1, 100),
     ordering_sequence=st.none() | _NUMBERS,
@@ -207,7 +207,7 @@ def rfc3339(moment: datetime | None) -> str | None:
 @pytest.mark.slow
 @given(_ROWS, TEXT, st.none() | OBJECTS, st.sampled_from(State), _TIMES)
 def test_event_text_agrees_with_building_a_dict(
-    row: Any, text: str, payload: str | None, state: State, now: datetime
+    row: EventRow, text: str, payload: str | None, state: State, now: datetime
 ) -> None:
     publication = Publication(recipients=(), project="p", type=text, payload=b"", ordering_key=text)
     envelope = publication.envelope(_PRODUCER, now, 0)
@@ -215,7 +215,7 @@ def test_event_text_agrees_with_building_a_dict(
     plain = {
         **json.loads(envelope),
         "event_id": f"evt_{row.event_id.hex()}",
-        "sequence_number": row.sequence_number,
+        "sequence_number": row.sequence_number or None,
         "status": STATUS_BY_STATE[state],
         "attempts": row.attempts,
         "max_attempts": row.max_attempts,

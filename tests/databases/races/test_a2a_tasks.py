@@ -86,7 +86,7 @@ def test_two_follow_ups_are_delivered_in_order(inbox: AgentInbox, tasks: A2ATask
     assert [message["messageId"] for message in tasks.get(task)["history"]] == ["1", "2", "3"]
     for expected in "23":
         (event,) = inbox.take()
-        assert event.told["payload"]["message"]["messageId"] == expected
+        assert event.json["payload"]["message"]["messageId"] == expected
         inbox.ack(event, ASK_FOR_INPUT)
 
 

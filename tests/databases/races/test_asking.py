@@ -104,7 +104,7 @@ def test_claim_gets_the_event_only_together_with_its_answer(inbox: AgentInbox, p
     answerer = Player(inbox.database, acking(pair.expert, pair.expert.take_one()), holding=True)
     assert not Player(inbox.database, claiming(inbox)).answer().events
     answerer.commit()
-    assert inbox.take_one().told["answer"]["event_id"] == encode_id(Prefix.EVENT, pair.question_id)
+    assert inbox.take_one().json["answer"]["event_id"] == encode_id(Prefix.EVENT, pair.question_id)
 
 
 def test_two_agents_ask_and_answer_each_other_without_a_deadlock(

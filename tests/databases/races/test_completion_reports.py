@@ -93,4 +93,4 @@ def test_agents_that_complete_each_others_events_both_finish(
         for outcome in at_once(inbox.database, [answering(*pair) for pair in held]):
             assert not isinstance(outcome, Exception), outcome
         for worker in (inbox, other):
-            assert sorted(e.told["type"] for e in worker.take()) == ["delivery_report", "t"]
+            assert sorted(e.json["type"] for e in worker.take()) == ["delivery_report", "t"]

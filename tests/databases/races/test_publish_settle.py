@@ -31,7 +31,7 @@ def test_event_published_after_ack_becomes_head(inbox: AgentInbox) -> None:
     acker.commit()
     (new,) = publisher.answer()
     assert new.state is State.CLAIMABLE
-    assert inbox.take_one().told["fence"] == 2
+    assert inbox.take_one().json["fence"] == 2
 
 
 @pytest.mark.parametrize("first", ["publish", "settle"])
@@ -97,9 +97,9 @@ def test_ordering_key_stays_in_order_under_contention(inbox: AgentInbox) -> None
             works.append(cancelling(inbox, latest))
         for outcome in at_once(inbox.database, works):
             assert not isinstance(outcome, Exception), outcome
-        done += [event.told["ordering_sequence"] for event in held]
+        done += [event.json["ordering_sequence"] for event in held]
     while held := inbox.take():
-        done += [event.told["ordering_sequence"] for event in held]
+        done += [event.json["ordering_sequence"] for event in held]
         inbox.ack(held[0])
     assert done == sorted(done)
     assert len(done) == published

@@ -53,7 +53,7 @@ def test_only_one_of_two_simultaneous_answers_counts(
         winner = outcomes.index(None)
         assert isinstance(outcomes[1 - winner], QuestionClosed)
         (report,) = asker.take()
-        assert report.told["payload"]["answered_by"]["id"] == people[winner].public_id
+        assert report.json["payload"]["answered_by"]["id"] == people[winner].public_id
 
 
 def test_second_answer_waits_for_the_first(inbox: AgentInbox, people: list[Member]) -> None:

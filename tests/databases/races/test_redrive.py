@@ -68,7 +68,7 @@ def test_redriven_event_becomes_head_when_last_head_is_acked(inbox: AgentInbox, 
         two.answer()
         one.commit()
     (again,) = inbox.take()
-    assert (again.id, again.told["fence"]) == (old.id, 3)
+    assert (again.id, again.json["fence"]) == (old.id, 3)
 
 
 def test_second_concurrent_redrive_is_rejected(inbox: AgentInbox) -> None:
@@ -129,5 +129,5 @@ def test_redrive_before_retention_keeps_the_event(inbox: AgentInbox, step) -> No
     inbox.retain()
     assert [inbox.row(e) is None for e in (first, last, young)] == [True, True, False]
     head = inbox.take(limit=1)[0]
-    assert (head.id, head.told["redriven"]) == (poison, True)
+    assert (head.id, head.json["redriven"]) == (poison, True)
     assert inbox.ack(head)["status"] == "completed"

@@ -30,4 +30,4 @@ def test_second_republish_waits_and_is_refused(inbox: AgentInbox) -> None:
     with pytest.raises(RepublishRefused) as refused:
         second.answer()
     assert refused.value.members["republished_as"] == made.event_id
-    assert [e.told["event_id"] for e in inbox.take()] == [made.event_id]
+    assert [e.json["event_id"] for e in inbox.take()] == [made.event_id]

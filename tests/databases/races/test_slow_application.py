@@ -143,7 +143,7 @@ def test_key_moves_on_after_an_ack_that_found_it_locked(
         inbox.run(lambda session: retention.archive(session, inbox.id))
     successor, _ = inbox.publish(ordering_key="k"), inbox.publish(ordering_key="k")
     (taken,) = inbox.take(limit=5)
-    assert (taken.id, taken.told["fence"]) == (successor.event_id, head.told["fence"] + 1)
+    assert (taken.id, taken.json["fence"]) == (successor.event_id, head.json["fence"] + 1)
     assert meanwhile == "retention" or inbox.state(head.id) is State.COMPLETED
     assert not inbox.run(lambda session: list(find_wrong_entries(session.connection())))
 
@@ -177,7 +177,7 @@ def test_restore_skips_fences_behind_a_completed_head(inbox: AgentInbox) -> None
     inbox.run(lambda session: restore_inboxes(session, b""))
     taken = inbox.take_one()
     assert taken.id == next_id
-    assert taken.told["fence"] > SKIP_SIZE
+    assert taken.json["fence"] > SKIP_SIZE
 
 
 def test_worker_advances_while_publishers_always_hold_the_key(inbox: AgentInbox) -> None:
@@ -192,7 +192,7 @@ def test_worker_advances_while_publishers_always_hold_the_key(inbox: AgentInbox)
         else:
             for event in inbox.take():
                 acks.append(Ack(event.id, event.generation))
-                seen.append((event.told["ordering_sequence"], event.told["fence"]))
+                seen.append((event.json["ordering_sequence"], event.json["fence"]))
         publisher.commit()
     assert seen == [(1, 1), (2, 2), (3, 3)]
 

@@ -11,7 +11,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.coordination.assignments import AssignmentRequest, assign, watch_assignment
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.reading.receipts import watch_receipt
 from restante.inbox.state.awaited_events import NoOutcome

@@ -14,7 +14,7 @@ from restante.a2a.errors import TaskNotCancelable, TaskNotFound, UnsupportedOper
 from restante.a2a.retention import prune_tasks
 from restante.a2a.tasks import KEPT_RETRY_ENTRIES
 from restante.ids import Prefix, encode_id
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask

@@ -238,18 +238,18 @@ def test_an_amended_event_takes_the_place_of_the_old_one(inbox: AgentInbox) -> N
     assert inbox.state(ids[0]) is State.CANCELLED
     taken = inbox.take_one()
     old = encode_id(Prefix.EVENT, ids[0])
-    assert (taken.told["payload"], taken.told["corrects"]) == ({"a": 2}, old)
-    assert (taken.told["priority"], taken.told["correlation_id"]) == (7, "c")
-    assert (taken.told["ordering_key"], taken.told["ordering_sequence"]) == ("k", 2)
-    assert taken.told["sequence_number"] == 2
-    assert taken.told["producer"] == {
+    assert (taken.json["payload"], taken.json["corrects"]) == ({"a": 2}, old)
+    assert (taken.json["priority"], taken.json["correlation_id"]) == (7, "c")
+    assert (taken.json["ordering_key"], taken.json["ordering_sequence"]) == ("k", 2)
+    assert taken.json["sequence_number"] == 2
+    assert taken.json["producer"] == {
         "kind": "service",
         "id": inbox.tenant.service.public_id,
         "name": inbox.tenant.service.name,
         "signed": False,
     }
     entry = inbox.read(ids[0])["timeline"][-1]
-    assert entry["reason"] == f"corrected by {taken.told['event_id']}: the disk is larger now"
+    assert entry["reason"] == f"corrected by {taken.json['event_id']}: the disk is larger now"
 
 
 def test_events_are_grouped_by_failure(inbox: AgentInbox) -> None:

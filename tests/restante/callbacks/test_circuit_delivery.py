@@ -202,7 +202,7 @@ def test_removal_while_connecting_releases_the_event_unsent(
     assert hooks.receiver.requests == []
     assert hooks.attempts(callback) == []
     pass_time(hooks.database, 2)
-    assert [event.told["attempts"] for event in inbox.take()] == [1]
+    assert [event.json["attempts"] for event in inbox.take()] == [1]
 
 
 def test_removal_during_response_still_settles_the_event(hooks: Hooks, inbox: AgentInbox) -> None:

@@ -49,10 +49,10 @@ def test_old_cursors_claims_and_fences_are_refused(inbox: AgentInbox, tenant: Te
     pass_time(inbox.database, 1)
     again = next(e for e in inbox.take() if e.id == held[0].id)
     assert again.generation == 2 + SKIP_SIZE
-    assert again.told["fence"] > held[0].told["fence"] + SKIP_SIZE // 2
+    assert again.json["fence"] > held[0].json["fence"] + SKIP_SIZE // 2
     inbox.ack(again)
     head = inbox.take_one()
-    assert head.told["fence"] > again.told["fence"]
+    assert head.json["fence"] > again.json["fence"]
     assert inbox.state(done) is State.COMPLETED
 
 
@@ -81,7 +81,7 @@ def test_retention_keeps_recent_events_below_the_new_floor(inbox: AgentInbox) ->
 def test_new_ordering_key_fence_starts_above_lost_range(inbox: AgentInbox) -> None:
     restore(inbox)
     inbox.publish(ordering_key="first used in the lost time")
-    assert inbox.take_one().told["fence"] > SKIP_SIZE
+    assert inbox.take_one().json["fence"] > SKIP_SIZE
 
 
 @pytest.mark.parametrize("in_backup", [0, 1])
@@ -92,7 +92,7 @@ def test_ordering_sequence_skips_lost_range(inbox: AgentInbox, in_backup: int) -
     restore(inbox)
     restore(inbox)
     inbox.publish(ordering_key="k")
-    assert inbox.take_one().told["ordering_sequence"] == in_backup + 2 * SKIP_SIZE + 1
+    assert inbox.take_one().json["ordering_sequence"] == in_backup + 2 * SKIP_SIZE + 1
 
 
 def test_skipped_positions_do_not_count_as_settled_events(inbox: AgentInbox) -> None:

@@ -50,7 +50,7 @@ def test_redrive_keeps_identity_and_resets_attempts(
     )
     taken = [e for e in inbox.take("q") if e.id == event]
     assert taken[0].generation == before.claim_generation + 1
-    assert taken[0].told["redriven"] is True
+    assert taken[0].json["redriven"] is True
 
 
 def test_a_discard_is_final_and_keeps_the_payload(
@@ -116,7 +116,7 @@ def test_a_redriven_event_of_a_key_joins_the_waiting_ones(inbox: AgentInbox) -> 
     inbox.ack(inbox.take_one())
     assert [inbox.state(e) for e in ids] == [1, 6, 2, 2]
     head = inbox.take_one()
-    assert (head.id, head.told["redriven"], head.told["ordering_sequence"]) == (ids[0], True, 1)
+    assert (head.id, head.json["redriven"], head.json["ordering_sequence"]) == (ids[0], True, 1)
     assert inbox.take() == []
 
 
@@ -145,16 +145,16 @@ def test_redriven_event_gets_a_higher_fence(inbox: AgentInbox) -> None:
         inbox.publish(ordering_key="k")
     fences = []
     first = inbox.take_one()
-    fences.append(first.told["fence"])
+    fences.append(first.json["fence"])
     inbox.release(first)
     first = inbox.take_one()
-    fences.append(first.told["fence"])
+    fences.append(first.json["fence"])
     inbox.reject(first)
     second = inbox.take_one()
-    fences.append(second.told["fence"])
+    fences.append(second.json["fence"])
     inbox.redrive(first.id)
     inbox.ack(second)
-    fences.append(inbox.take_one().told["fence"])
+    fences.append(inbox.take_one().json["fence"])
     assert fences == [1, 2, 3, 4]
 
 
@@ -164,18 +164,18 @@ def test_a_project_may_hold_the_key_until_the_head_is_redriven(database) -> None
     fences = []
     for _ in range(2):
         event = inbox.take_one()
-        fences.append(event.told["fence"])
+        fences.append(event.json["fence"])
         inbox.release(event)
     event = inbox.take_one()
-    fences.append(event.told["fence"])
+    fences.append(event.json["fence"])
     inbox.reject(event)
     assert (inbox.take(), inbox.state(ids[1])) == ([], State.WAITING)
     inbox.redrive(ids[0])
     again = inbox.take_one()
-    fences.append(again.told["fence"])
+    fences.append(again.json["fence"])
     assert (again.id, inbox.state(ids[1])) == (ids[0], State.WAITING)
     inbox.ack(again)
-    fences.append(inbox.take_one().told["fence"])
+    fences.append(inbox.take_one().json["fence"])
     assert fences == [1, 2, 3, 4, 5]
 
 
@@ -187,7 +187,7 @@ def test_a_held_key_goes_on_when_its_head_is_discarded(database) -> None:
         assert inbox.take() == []
         getattr(inbox, end)(ids[0])
         head = inbox.take_one()
-        assert (head.id, head.told["fence"]) == (ids[1], 2)
+        assert (head.id, head.json["fence"]) == (ids[1], 2)
 
 
 def test_quarantined_events_count_as_pending_again_once_redriven(inbox: AgentInbox) -> None:

@@ -90,7 +90,7 @@ def test_events_are_paged_in_sequence_order(inbox: AgentInbox) -> None:
     pending = events(inbox, Status.PENDING)
     assert [row.sequence_number for row in pending] == [1, 2, 4, 5]
     (row,) = events(inbox, Status.CLAIMED)
-    assert (row.event_id, row.generation, row.attempts) == (held.told["event_id"], 1, 1)
+    assert (row.event_id, row.generation, row.attempts) == (held.json["event_id"], 1, 1)
     assert len(events(inbox, None)) == 5
     inbox.ack(held)
     assert [row.sequence_number for row in events(inbox, Status.COMPLETED)] == [3]

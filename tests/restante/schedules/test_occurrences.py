@@ -140,7 +140,7 @@ def test_coalesce_replaces_the_event_that_fills_the_inbox(inbox: AgentInbox) -> 
     add_schedule(inbox, coalesce=True, ordering_key="k")
     assert [tick(inbox), tick(inbox)] == [1, 1]
     assert list_statuses(inbox) == ["cancelled", "pending"]
-    assert inbox.take_one().told["schedule"]["occurrence_at"].startswith("2031-01-01T02:00")
+    assert inbox.take_one().json["schedule"]["occurrence_at"].startswith("2031-01-01T02:00")
 
 
 def test_full_inbox_delays_only_its_own_schedule(tenant: Tenant, inbox: AgentInbox) -> None:

@@ -29,7 +29,7 @@ from restante.inbox.events.failures import Failure
 from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, claim
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
 from restante.inbox.leasing.resume import ClaimRuns, report_overdue_quarantines, resume_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, release_consumer

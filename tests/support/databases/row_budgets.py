@@ -17,7 +17,7 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.claim import ClaimOptions, claim
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.dismiss import SEARCH_LIMITS, dismiss_report
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_many
 from restante.inbox.publishing.publish import publish, write_events

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.device_flow import (
     ANY_AGENT,
-    DeviceAuthorization,
+    DeviceCodes,
     poll_device_login,
     start_device_login,
 )
@@ -25,7 +25,7 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.support.world import Caller, World
 
 
-def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceAuthorization:
+def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceCodes:
     """Start a device login."""
     fields = {
         "requested_scope": None,
@@ -39,7 +39,7 @@ def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceAut
     return started
 
 
-def poll_device(world: World, started: DeviceAuthorization, client: str = ANY_AGENT) -> Any:
+def poll_device(world: World, started: DeviceCodes, client: str = ANY_AGENT) -> Any:
     """Poll a device login and return the result."""
     return world.state.database.run(
         lambda s: poll_device_login(s, started.device_code, client=client, audit=IN_PROCESS)

@@ -36,8 +36,8 @@ def test_counters_of_a_key_continue_after_its_events_are_pruned(inbox: AgentInbo
     run_retention(inbox, after_days=31)
     assert run_retention(inbox, after_days=366)["pruned"] == 1
     new = complete(inbox)
-    assert new.told["fence"] > old.told["fence"]
-    assert new.told["ordering_sequence"] == 2
+    assert new.json["fence"] > old.json["fence"]
+    assert new.json["ordering_sequence"] == 2
 
 
 def test_repeated_publish_finds_an_event_that_has_left_the_archive(inbox: AgentInbox) -> None:

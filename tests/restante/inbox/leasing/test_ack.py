@@ -9,7 +9,7 @@ from restante.errors import NotFound, PayloadTooLarge, StaleClaim
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.events.kept_payloads import load_kept_payload
 from restante.inbox.events.runs import load_runs
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.settle import Ack, Release, settle_many
 from restante.lifecycle import State
 from restante.models.inbox import EventContent, EventFailure, EventHistory

@@ -44,4 +44,4 @@ def test_thousand_waits_cost_no_more_statements_than_one_for_a_week(
     assert inbox.take() == []
     assert any(map(EVENT_WRITE.search, idle(4)))
     idle(0)  # One pass runs at most 600 timers of an inbox.
-    assert [e.told["answer"]["status"] for e in inbox.take(limit=1000)] == ["expired"] * 1000
+    assert [e.json["answer"]["status"] for e in inbox.take(limit=1000)] == ["expired"] * 1000

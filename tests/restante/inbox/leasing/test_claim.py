@@ -27,7 +27,7 @@ def test_claim_leases_the_event(inbox: AgentInbox, events_by_state: dict[str, by
     before = inbox.run(database_now)
     with only_changing(inbox.database, event):
         taken = inbox.take_one("p", lease_seconds=90, consumer="laptop")
-    row, body = inbox.row(event), taken.told
+    row, body = inbox.row(event), taken.json
     assert (row.state, row.consumer, row.claim_generation, row.attempts) == (4, "laptop", 1, 1)
     assert row.claim_expires_at == row.due_at == row.claimed_at + timedelta(seconds=90)
     assert row.first_claimed_at == row.claimed_at >= before
@@ -98,7 +98,7 @@ def test_attempts_and_generations_count_every_claim(inbox: AgentInbox) -> None:
     inbox.publish(max_attempts=9)
     for number in (1, 2, 3):
         event = inbox.take_one()
-        assert (event.generation, event.told["attempts"]) == (number, number)
+        assert (event.generation, event.json["attempts"]) == (number, number)
         inbox.fail(event)
 
 

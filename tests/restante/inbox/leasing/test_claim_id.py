@@ -17,8 +17,8 @@ def test_repeated_claim_returns_the_same_events(inbox: AgentInbox) -> None:
     first = inbox.take(limit=2, claim_id=CLAIM_ID)
     with unchanged(inbox.database):
         again = inbox.claim(limit=2, claim_id=CLAIM_ID)
-    original = [event.told for event in first]
-    repeated = [e.told for e in inbox.take(limit=2, claim_id=CLAIM_ID)]
+    original = [event.json for event in first]
+    repeated = [e.json for e in inbox.take(limit=2, claim_id=CLAIM_ID)]
     for event in original + repeated:
         del event["lease_remaining_ms"]
     assert repeated == original

@@ -69,7 +69,7 @@ def test_each_claim_keeps_its_consumer_lease_and_claim_id(
         row = recipient.row(event.id)
         assert row.consumer == consumer
         assert (row.claim_expires_at - row.claimed_at).total_seconds() == seconds
-        shown = datetime.fromisoformat(event.told["claim_expires_at"]).replace(tzinfo=None)
+        shown = datetime.fromisoformat(event.json["claim_expires_at"]).replace(tzinfo=None)
         assert abs((shown - row.claim_expires_at).total_seconds()) < 0.001
 
 

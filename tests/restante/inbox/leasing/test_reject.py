@@ -35,7 +35,7 @@ def test_reject_quarantines_immediately(
     )
     assert (second["kind"], second["reason"]) == ("quarantined", "rejected")
     inbox.redrive(event.id)
-    assert inbox.take_one("p").told["payload"] == {"a": 1, "b": "é"}
+    assert inbox.take_one("p").json["payload"] == {"a": 1, "b": "é"}
     assert PAYLOAD
 
 

@@ -24,7 +24,7 @@ def test_release_without_error_refunds_the_attempt(
     assert (row.state, row.attempts, row.releases, row.claim_generation) == (1, 0, 1, 1)
     assert (row.claim_expires_at, row.consumer, row.due_at) == (None, None, None)
     again = inbox.take_one("p")
-    assert (again.id, again.told["attempts"], again.generation) == (event.id, 1, 2)
+    assert (again.id, again.json["attempts"], again.generation) == (event.id, 1, 2)
 
 
 def test_release_delay_postpones_the_next_claim(inbox: AgentInbox) -> None:
@@ -40,7 +40,7 @@ def test_release_delay_postpones_the_next_claim(inbox: AgentInbox) -> None:
     pass_time(inbox.database, 29)
     assert inbox.take() == []
     pass_time(inbox.database, 1)
-    assert inbox.take_one().told["not_before"] is None
+    assert inbox.take_one().json["not_before"] is None
     assert inbox.row(event.id).not_before is None
 
 
@@ -82,7 +82,7 @@ def test_exhausted_attempts_quarantine_the_event(
     event = inbox.take_one("p")
     with only_changing(inbox.database, event.id):
         assert inbox.fail(event, delay=50) == {
-            "event_id": event.told["event_id"],
+            "event_id": event.json["event_id"],
             "status": "quarantined",
             "not_before": None,
         }

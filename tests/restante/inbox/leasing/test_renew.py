@@ -107,7 +107,7 @@ def test_progress_survives_redrive_completion_and_archiving(inbox: AgentInbox) -
     inbox.reject(event)
     inbox.redrive(event.id)
     again = inbox.take_one()
-    assert again.told["progress"] == {"done": 2}
+    assert again.json["progress"] == {"done": 2}
     inbox.ack(again)
     assert inbox.read(event.id)["progress"] == {"done": 2}
     pass_time(inbox.database, days=31)

@@ -43,7 +43,7 @@ def claim_and_sleep(inbox: AgentInbox, claim_id: str = FIRST, **fields: Any) -> 
 
 
 def take_reports(sender: AgentInbox) -> list[str]:
-    return [event.told["payload"]["status"] for event in sender.take(lease_seconds=43_200)]
+    return [event.json["payload"]["status"] for event in sender.take(lease_seconds=43_200)]
 
 
 def publish_with_reports(inbox: AgentInbox) -> AgentInbox:
@@ -59,10 +59,10 @@ def test_resumed_lease_has_a_new_generation_and_no_error(inbox: AgentInbox, seco
     old = inbox.take_one(claim_id=FIRST)
     pass_time(inbox.database, seconds)
     (new,) = inbox.resume(FIRST, old)
-    assert (new.generation, new.told["attempts"], new.told["fence"]) == (
+    assert (new.generation, new.json["attempts"], new.json["fence"]) == (
         2,
         1,
-        old.told["fence"] + 1,
+        old.json["fence"] + 1,
     )
     with pytest.raises(StaleClaim):
         inbox.ack(old)
@@ -80,7 +80,7 @@ def test_resumption_is_safe_to_repeat_at_any_time(inbox: AgentInbox) -> None:
         assert [event.generation for event in inbox.resume(FIRST, old)] == [2]
     stay_away(inbox, 100 * HOUR)
     (new,) = inbox.resume(FIRST, old)
-    assert (new.generation, new.told["attempts"]) == (3, 1)
+    assert (new.generation, new.json["attempts"]) == (3, 1)
 
 
 def test_event_that_was_claimed_again_returns_only_the_attempt_once(inbox: AgentInbox) -> None:
@@ -88,7 +88,7 @@ def test_event_that_was_claimed_again_returns_only_the_attempt_once(inbox: Agent
     first, second = claim_and_sleep(inbox), claim_and_sleep(inbox, SECOND)
     assert inbox.resume(FIRST, first) == inbox.resume(FIRST, second) == []
     assert inbox.row(first.id).attempts == 1
-    assert [event.told["attempts"] for event in inbox.resume(SECOND, second)] == [1]
+    assert [event.json["attempts"] for event in inbox.resume(SECOND, second)] == [1]
 
 
 def test_only_the_holder_can_resume(tenant: Tenant, inbox: AgentInbox) -> None:
@@ -162,7 +162,7 @@ def test_returned_attempt_ends_a_quarantine_for_lack_of_attempts(
     stay_away(inbox)
     assert inbox.state(first.id) is State.QUARANTINED
     assert inbox.resume(FIRST, first) == []
-    found = [event.told["attempts"] for event in inbox.take()], take_reports(sender)
+    found = [event.json["attempts"] for event in inbox.take()], take_reports(sender)
     assert found == (([], ["quarantined"]) if ending == "reject" else ([2], []))
 
 
@@ -170,7 +170,7 @@ def test_event_that_the_worker_never_received_becomes_claimable(inbox: AgentInbo
     inbox.publish(max_attempts=1)
     claim_and_sleep(inbox)
     assert inbox.resume(FIRST) == []
-    assert inbox.take_one().told["attempts"] == 1
+    assert inbox.take_one().json["attempts"] == 1
 
 
 @pytest.mark.parametrize("max_attempts", [1, 5])
@@ -199,7 +199,7 @@ def test_event_leaves_quarantine_and_stays_first_in_its_key(
     (resumed,) = inbox.resume(FIRST, event)
     assert inbox.take() == []
     inbox.ack(resumed)
-    assert inbox.take_one().told["fence"] > resumed.told["fence"] > event.told["fence"]
+    assert inbox.take_one().json["fence"] > resumed.json["fence"] > event.json["fence"]
 
 
 @pytest.mark.parametrize("settle", ["renew", "release", "ack"])
@@ -216,7 +216,7 @@ def test_redrive_leaves_no_attempt_to_return(inbox: AgentInbox) -> None:
     inbox.publish(max_attempts=1)
     inbox.redrive((event := claim_and_sleep(inbox)).id)
     assert inbox.resume(FIRST, event) == []
-    assert inbox.take_one().told["attempts"] == 1
+    assert inbox.take_one().json["attempts"] == 1
 
 
 def test_discarded_event_keeps_the_link_to_its_replacement(inbox: AgentInbox) -> None:
@@ -232,7 +232,7 @@ def test_erasing_a_resumed_event_deletes_the_draft_of_its_amendment(inbox: Agent
     inbox.publish(max_attempts=1)
     event, admin = claim_and_sleep(inbox), admin_of(inbox.tenant, frozenset(TenantScope))
     draft = insert(FormDraft).values(
-        draft_id=new_id(), session_id=new_id(), action=event.told["event_id"], fields=b"[]"
+        draft_id=new_id(), session_id=new_id(), action=event.json["event_id"], fields=b"[]"
     )
     inbox.run(lambda s: s.execute(draft.values(expires_at=database_now(s))))
     inbox.resume(FIRST, event)
@@ -255,7 +255,7 @@ def test_claim_ends_after_a_day_under_lease_over_all_resumptions(inbox: AgentInb
     for hours in (10, 4):
         stay_away(inbox, 48 * HOUR)
         (event,) = inbox.resume(FIRST, event, lease_seconds=10 * HOUR)
-        assert event.told["lease_remaining_ms"] == hours * HOUR * 1000
+        assert event.json["lease_remaining_ms"] == hours * HOUR * 1000
     stay_away(inbox, 48 * HOUR)
     assert inbox.resume(FIRST, event) == []
     assert inbox.row(event.id).attempts == 1

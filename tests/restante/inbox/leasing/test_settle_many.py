@@ -60,6 +60,6 @@ def test_batch_ack_advances_every_ordering_key(inbox: AgentInbox) -> None:
     for key in "kl":
         inbox.publish_many(inbox.publication(ordering_key=key) for _ in range(2))
     heads = inbox.take()
-    assert [e.told["ordering_key"] for e in heads] == ["k", "l"]
+    assert [e.json["ordering_key"] for e in heads] == ["k", "l"]
     inbox.settle(*(Ack(e.id, e.generation) for e in reversed(heads)))
-    assert [e.told["ordering_sequence"] for e in inbox.take()] == [2, 2]
+    assert [e.json["ordering_sequence"] for e in inbox.take()] == [2, 2]

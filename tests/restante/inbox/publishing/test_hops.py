@@ -72,7 +72,7 @@ def test_scheduled_completed_and_archived_events_are_parents(
     assert reply() == 2
     pass_time(inbox.database, 61)
     event = sender.take_one("p")
-    assert event.told["hops"] == 1
+    assert event.json["hops"] == 1
     sender.ack(event)
     assert reply() == 2
     pass_time(inbox.database, days=100)
@@ -118,7 +118,7 @@ def test_turn_counts_from_the_highest_parent(
             "reject": Reject(high.id, 1, "no"),
         }[part]
     )
-    causes = [None, low.told["event_id"], higher]
+    causes = [None, low.json["event_id"], higher]
     turn = Turn(**parts, publish=[inbox.publication(causation_id=cause) for cause in causes])
     result = sender.run(lambda session: take_turn(session, sender.agent, turn))
     assert [get_hops(inbox, event) for event in result.publish] == [2, 2, 3]
@@ -156,7 +156,7 @@ def test_redrive_resets_the_hops(inbox: AgentInbox, sender: AgentInbox) -> None:
     event = send_loop(sender, inbox, payload=b'{"n": 7}')
     inbox.redrive(event.event_id)
     claimed = inbox.take_one()
-    assert (claimed.told["hops"], claimed.told["payload"]) == (0, {"n": 7})
+    assert (claimed.json["hops"], claimed.json["payload"]) == (0, {"n": 7})
     reply = sender.publish(producer=inbox.agent, causation_id=event.public_id)
     assert get_hops(sender, reply) == 1
 
@@ -173,7 +173,7 @@ def test_loop_does_not_block_its_ordering_key(
     for expected in [*earlier, later, looped]:
         (event,) = inbox.take()
         assert event.id == expected.event_id
-        fences.append(event.told["fence"])
+        fences.append(event.json["fence"])
         if expected is later:
             inbox.redrive(looped.event_id)
         inbox.ack(event)
@@ -209,5 +209,5 @@ def test_report_copies_the_hops(inbox: AgentInbox, sender: AgentInbox, status: s
     cause = reach(sender, 1, project="q").public_id
     inbox.publish(producer=sender.agent, causation_id=cause, report=frozenset({status}))
     (inbox.ack if status == "completed" else inbox.reject)(inbox.take_one())
-    report = sender.take_one("p").told
+    report = sender.take_one("p").json
     assert (report["type"], report["hops"]) == ("delivery_report", 2)

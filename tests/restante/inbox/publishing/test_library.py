@@ -69,7 +69,7 @@ def test_application_changes_and_events_are_atomic(engine: Engine, inbox: AgentI
         rename(session)
         first, second = put(session, inbox), put(session, inbox, ordering_key="k")
     assert (first.sequence_number, second.sequence_number) == (1, 2)
-    bodies = [event.told for event in inbox.take()]
+    bodies = [event.json for event in inbox.take()]
     assert [t["payload"] for t in bodies] == [{"type": "t", "n": 1}] * 2
     assert bodies[0]["producer"]["id"] == inbox.tenant.service.public_id
     assert bodies[0]["producer"]["signed"] is False
@@ -100,7 +100,7 @@ def test_concurrent_publishes_leave_no_sequence_gaps(
 
     each_in_a_thread(work, 1 if inbox.database.kind == "sqlite" else 3)
     head = inbox.inbox_row().head
-    assert sorted(event.told["sequence_number"] for event in inbox.take(limit=50)) == list(
+    assert sorted(event.json["sequence_number"] for event in inbox.take(limit=50)) == list(
         range(1, head + 1)
     )
 
@@ -153,7 +153,7 @@ def test_recipients_and_reply_to_accept_agent_names(engine: Engine, inbox: Agent
     with Session(engine) as session, session.begin():
         producer = producer_of(session, inbox.tenant.service.public_id)
         (published,) = publish(session, producer, [event])
-    received = inbox.take_one().told
+    received = inbox.take_one().json
     assert received["event_id"] == published.public_id
     assert received["reply_to"] == inbox.agent.public_id
 

@@ -71,7 +71,7 @@ def test_requests_with_one_ordering_key_leave_one_head(inbox: AgentInbox) -> Non
     run_group(inbox, publish_requests, *(publish_request(inbox, ordering_key=k) for k in "aaba"))
     rounds = []
     while claimed := inbox.take():
-        rounds.append([(e.told["ordering_key"], e.told["fence"]) for e in claimed])
+        rounds.append([(e.json["ordering_key"], e.json["fence"]) for e in claimed])
         for event in claimed:
             inbox.ack(event)
     assert rounds == [[("a", 1), ("b", 1)], [("a", 2)], [("a", 3)]]

@@ -174,7 +174,7 @@ def test_new_event_becomes_head_after_superseding_the_only_one(inbox: AgentInbox
     put(inbox, ordering_key="o")
     new = put(inbox, ordering_key="o")
     event = inbox.take_one()
-    assert (event.id, event.told["ordering_sequence"]) == (new.event_id, 2)
+    assert (event.id, event.json["ordering_sequence"]) == (new.event_id, 2)
 
 
 def test_superseded_event_sends_the_requested_report(inbox: AgentInbox, tenant: Tenant) -> None:
@@ -182,7 +182,7 @@ def test_superseded_event_sends_the_requested_report(inbox: AgentInbox, tenant: 
     old = put(inbox, report=frozenset({"cancelled"}), producer=producer.agent)
     later = put(inbox, report=frozenset({"cancelled"}), delay_seconds=60, producer=producer.agent)
     put(inbox, producer=producer.agent)
-    actual = [event.told["payload"] for event in producer.take()]
+    actual = [event.json["payload"] for event in producer.take()]
     assert [(t["status"], t["reason"]) for t in actual] == [("cancelled", "superseded")] * 2
     assert {t["event_id"][4:] for t in actual} == {old.event_id.hex(), later.event_id.hex()}
 

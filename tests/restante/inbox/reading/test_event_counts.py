@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.reading import event_counts as stats_module
 from restante.inbox.reading.event_counts import load_stats
 from tests.support.factories import AgentInbox, pass_time

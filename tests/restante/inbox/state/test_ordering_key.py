@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.lifecycle import State
 from tests.restante.snapshot import only_changing
 from tests.support.factories import AgentInbox, Tenant, pass_time
@@ -34,7 +34,7 @@ def test_key_order_ignores_priority(inbox: AgentInbox) -> None:
     order = []
     for number in (1, 2, 3):
         event = inbox.take_one()
-        assert event.told["ordering_sequence"] == number
+        assert event.json["ordering_sequence"] == number
         order.append(event.id)
         inbox.ack(event)
     assert order == ids
@@ -72,7 +72,7 @@ def test_finishing_the_head_promotes_the_next_event(inbox: AgentInbox, end: str)
                 assert inbox.retain() == 1
     assert states(inbox, ids)[1:] == [State.CLAIMABLE, State.WAITING]
     head = inbox.take_one()
-    assert (head.id, head.told["ordering_sequence"]) == (ids[1], 2)
+    assert (head.id, head.json["ordering_sequence"]) == (ids[1], 2)
 
 
 def test_finishing_a_waiting_event_does_not_affect_the_head(inbox: AgentInbox) -> None:
@@ -105,7 +105,7 @@ def test_released_head_remains_the_head(inbox: AgentInbox, back: str) -> None:
         case "lease":
             pass_time(inbox.database, 20)
     again = inbox.take_one()
-    assert (again.id, again.generation, again.told["fence"]) == (ids[0], 2, 2)
+    assert (again.id, again.generation, again.json["fence"]) == (ids[0], 2, 2)
     assert states(inbox, ids)[1:] == [State.WAITING, State.WAITING]
 
 
@@ -118,7 +118,7 @@ def test_scheduled_event_joins_its_key_when_due(inbox: AgentInbox) -> None:
     assert (head.id, inbox.state(early)) == (late, State.WAITING)
     inbox.ack(head)
     joined = inbox.take_one()
-    assert (joined.id, joined.told["ordering_sequence"]) == (early, 2)
+    assert (joined.id, joined.json["ordering_sequence"]) == (early, 2)
 
 
 def test_keys_are_exact_and_scoped_to_inbox_and_project(inbox: AgentInbox, tenant: Tenant) -> None:
@@ -136,7 +136,7 @@ def test_fences_grow_with_every_claim_of_the_key(inbox: AgentInbox) -> None:
     publish_three(inbox, backoff=(0.0, 0.0))
     fences = []
     while taken := inbox.take(limit=1, lease_seconds=9):
-        fences.append(taken[0].told["fence"])
+        fences.append(taken[0].json["fence"])
         match len(fences) % 4:
             case 0:
                 inbox.ack(taken[0])
@@ -147,7 +147,7 @@ def test_fences_grow_with_every_claim_of_the_key(inbox: AgentInbox) -> None:
             case _:
                 inbox.fail(taken[0])
     inbox.publish(ordering_key="k")
-    fences.append(inbox.take_one().told["fence"])
+    fences.append(inbox.take_one().json["fence"])
     assert fences == list(range(1, 14))
 
 

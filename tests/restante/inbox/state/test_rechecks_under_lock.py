@@ -15,9 +15,9 @@ from sqlalchemy.orm import Session
 
 from restante.context import EngineContext, context
 from restante.errors import EventFinal
-from restante.inbox.leasing import commit as commit_module
+from restante.inbox.leasing import cursor_commit as commit_module
 from restante.inbox.leasing.claim import ClaimOptions, claim
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, settle_one
 from restante.inbox.state import cancel as cancel_module
 from restante.inbox.state import ordering, retention, timers

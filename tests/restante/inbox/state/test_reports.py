@@ -63,7 +63,7 @@ def test_unsuccessful_outcome_is_reported(
         reason,
     )
     assert payload["recipient_id"] == inbox.agent.public_id
-    assert producer.take_one().told["payload"] == payload
+    assert producer.take_one().json["payload"] == payload
 
 
 def test_only_requested_outcomes_are_reported_to_agents(
@@ -91,5 +91,5 @@ def test_agent_can_report_to_itself(inbox: AgentInbox) -> None:
     event = inbox.publish(producer=inbox.agent, report=ALL).event_id
     inbox.reject(inbox.take_one())
     (report,) = inbox.take()
-    assert report.told["payload"]["event_id"] == encode_id(Prefix.EVENT, event)
+    assert report.json["payload"]["event_id"] == encode_id(Prefix.EVENT, event)
     inbox.ack(report)

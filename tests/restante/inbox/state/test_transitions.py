@@ -20,7 +20,7 @@ from restante.errors import RestanteError
 from restante.inbox.events import lookup
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.lookup import RowWithPayload
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.member_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.state import awaited_events, locks, transitions
@@ -103,7 +103,7 @@ class ReportedEvent(PlainEvent):
         return super().publish(report=frozenset(ENDED))
 
     def check(self, target: Status) -> None:
-        reported = [report.told["payload"]["status"] for report in self.producer.take()]
+        reported = [report.json["payload"]["status"] for report in self.producer.take()]
         assert reported == [self.source] * self.had_ended + [target] * (target in ENDED)
 
 
@@ -130,7 +130,7 @@ class QuestionEvent(PlainEvent):
     def check(self, target: Status) -> None:
         outcomes = [self.source] * self.had_ended + [target] * (target in ENDED)
         expected = [] if self.trigger is Trigger.REDRIVE else outcomes[-1:]
-        assert [asker.told["answer"]["status"] for asker in self.producer.take()] == expected
+        assert [asker.json["answer"]["status"] for asker in self.producer.take()] == expected
 
 
 class TaskEvent(PlainEvent):

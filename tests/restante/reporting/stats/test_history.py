@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 from sqlalchemy import delete, func, select
 
-from restante.inbox.leasing.commit import commit_through
+from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.settle import Ack
 from restante.models.notifications import Notification
 from restante.models.stats import COUNTER_COLUMNS, InboxHistory, TenantHistory

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from blueprints.api_common import schemas
 from restante_agent import Publication, _json
 from restante_agent.errors import UnexpectedResponse, parse_retry_after
 from restante_agent.types import ClaimedEvent, InboxUpdated, Ready, UnknownFrame
@@ -160,3 +162,8 @@ def test_retry_after_accepts_seconds_and_dates(
     headers: dict[str, str], seconds: float | None
 ) -> None:
     assert parse_retry_after(headers) == seconds
+
+
+def test_claimed_event_has_every_field_that_the_server_sends() -> None:
+    known = {field.name for field in dataclasses.fields(ClaimedEvent)}
+    assert schemas.ClaimedEvent.model_fields.keys() - known == set()

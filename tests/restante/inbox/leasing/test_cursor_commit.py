@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import CursorGone, InsufficientScope, ValidationFailed
-from restante.inbox.leasing.commit import commit_through, complete_unclaimed
+from restante.inbox.leasing.cursor_commit import commit_through, complete_unclaimed
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from tests.restante.snapshot import only_changing, unchanged
@@ -45,7 +45,7 @@ def test_commit_completes_events_waiting_on_an_ordering_key(inbox: AgentInbox) -
     ids = [inbox.publish(ordering_key="k").event_id for _ in range(4)]
     assert commit(inbox, 3) == (3, False)
     assert [inbox.state(e) for e in ids] == [6, 6, 6, 1]
-    assert inbox.take_one().told["ordering_sequence"] == 4
+    assert inbox.take_one().json["ordering_sequence"] == 4
 
 
 def test_commit_skips_a_claimed_head(inbox: AgentInbox) -> None:
