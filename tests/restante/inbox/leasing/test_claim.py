@@ -243,3 +243,14 @@ def test_claim_returns_the_payload_unchanged(inbox: AgentInbox) -> None:
     (text,) = inbox.claim().events
     assert orjson.loads(text)["payload"] == {"k": 1}
     assert text.endswith(b'"payload":{"k":  1}}')
+
+
+@pytest.mark.parametrize(("published", "expected"), [(2, 1), (6, 5)])
+def test_probe_also_considers_the_last_events_of_a_long_queue(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, published: int, expected: int
+) -> None:
+    monkeypatch.setattr("restante.inbox.leasing.claim.PROBE_CANDIDATES", 2)
+    inbox.publish_many(inbox.publication() for _ in range(published))
+    for event in inbox.take(limit=2):
+        inbox.release(event, delay=0)
+    assert inbox.take_one(probe=True).json["sequence_number"] == expected

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from restante.errors import NotFound
+from restante.inbox.leasing.live_claims import get_claim
 from tests.restante.snapshot import unchanged
 from tests.support.factories import AgentInbox, pass_time
 
@@ -97,3 +99,15 @@ def test_repeated_claim_works_while_paused_or_at_the_limit(inbox: AgentInbox) ->
     assert len(inbox.take(claim_id=CLAIM_ID)) == 1
     inbox.set_limits(paused=True)
     assert len(inbox.take(claim_id=CLAIM_ID)) == 1
+
+
+def test_claim_that_chooses_no_event_leaves_its_id_unused(inbox: AgentInbox) -> None:
+    published = inbox.publish()
+    assert inbox.take(claim_id="unused", choose=lambda _candidates: []) == []
+    assert inbox.take_one(claim_id="unused").id == published.event_id
+
+
+def test_scheduled_event_has_no_claim_to_look_up(inbox: AgentInbox) -> None:
+    scheduled = inbox.publish(delay_seconds=60)
+    with pytest.raises(NotFound):
+        inbox.run(lambda session: get_claim(session, inbox.agent, scheduled.event_id, 1))

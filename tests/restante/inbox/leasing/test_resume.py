@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,18 +13,22 @@ from restante.errors import StaleClaim
 from restante.ids import new_id
 from restante.inbox.events import lapses
 from restante.inbox.events.failures import find_superseded_by, mark_superseded
+from restante.inbox.leasing.claim import ClaimOptions, claim
+from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.reading.receipts import get_receipt, watch_receipt
 from restante.inbox.state.awaited_events import NoOutcome
 from restante.inbox.state.cancel import cancel
 from restante.lifecycle import State
 from restante.models.members import FormDraft
+from restante.permissions.principal import AnsweredByPeople
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
+from tests.restante.a2a.support import A2ATasks
 from tests.restante.quarantine.factories import admin_of
 from tests.restante.snapshot import unchanged
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
+from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time, set_rules
 from tests.support.jobs import make_job
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
@@ -325,3 +330,38 @@ def test_event_that_ends_during_a_sleep_reports_no_failure(inbox: AgentInbox, en
     make_job("cleanup", inbox.database).run_once()
     assert inbox.resume(FIRST, event) == []
     assert take_reports(sender) == ["cancelled"]
+
+
+def test_agent_cannot_claim_or_resume_once_people_answer_its_inbox(inbox: AgentInbox) -> None:
+    inbox.publish()
+    old = claim_and_sleep(inbox)
+    agent = replace(inbox.agent, answered_by_people=True)
+    options = ClaimOptions(projects=(agent.projects["p"],), claim_id=FIRST)
+    with unchanged(inbox.database):
+        with pytest.raises(AnsweredByPeople):
+            inbox.deliver(lambda s: resume_claim(s, agent, options, ClaimRuns({old.id: 1})))
+        with pytest.raises(AnsweredByPeople):
+            inbox.deliver(lambda s: claim(s, agent, replace(options, claim_id=SECOND)))
+
+
+def test_late_failure_is_not_saved_with_an_event_that_another_worker_completed(
+    inbox: AgentInbox,
+) -> None:
+    inbox.publish()
+    old = claim_and_sleep(inbox)
+    inbox.ack(inbox.take_one())
+    assert inbox.resume(FIRST, failed=[old]) == []
+    event = inbox.read(old.id)
+    assert (event["status"], event["last_error"]["code"]) == ("completed", "lease_expired")
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_message_leaves_quarantine_only_while_its_task_has_not_failed(
+    inbox: AgentInbox, *, has_failed: bool
+) -> None:
+    set_rules(inbox.database, max_attempts=1)
+    A2ATasks(inbox).send()
+    old = claim_and_sleep(inbox, resumable=not has_failed)
+    assert inbox.state(old.id) is State.QUARANTINED
+    inbox.resume(FIRST, old)
+    assert inbox.state(old.id) is (State.QUARANTINED if has_failed else State.CLAIMED)

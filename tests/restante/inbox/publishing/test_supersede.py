@@ -232,3 +232,13 @@ def test_supersedes_a_redriven_event_that_waits_behind_a_newer_head(inbox: Agent
     newest = inbox.publish(**keys).event_id
     assert [inbox.state(redriven), inbox.state(head)] == [State.CANCELLED] * 2
     assert inbox.take_one().id == newest
+
+
+def test_claimed_event_that_is_superseded_twice_is_cancelled_at_its_release(
+    inbox: AgentInbox,
+) -> None:
+    inbox.publish(supersedes_key="k")
+    held = inbox.take_one()
+    *_, newest = [inbox.publish(supersedes_key="k") for _ in range(2)]
+    assert inbox.release(held)["status"] == "cancelled"
+    assert [event.id for event in inbox.take()] == [newest.event_id]

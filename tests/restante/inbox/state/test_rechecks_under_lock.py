@@ -8,14 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
 from sqlalchemy.orm import Session
 
 from restante.context import EngineContext, context
-from restante.errors import EventFinal
+from restante.errors import EventFinal, StaleClaim
 from restante.inbox.leasing import cursor_commit as commit_module
+from restante.inbox.leasing import fence, resume
+from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.cursor_commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, settle_one
@@ -204,3 +207,30 @@ def test_archive_skips_events_claimed_or_redriven_concurrently(
     assert inbox.run(lambda s: retention.archive(s, inbox.id)) == 1
     assert [inbox.state(e) for e in events] == [State.CLAIMED, State.CLAIMABLE, None]
     assert inbox.run(lambda s: retention.archive(s, inbox.id)) == 0
+
+
+def claim_next(inbox: AgentInbox, session: Session) -> None:
+    assert claim(session, inbox.agent, ClaimOptions(projects=(inbox.agent.projects["p"],))).events
+
+
+def test_resume_starts_again_if_another_worker_has_just_claimed_the_last_attempt(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    inbox.publish(max_attempts=2)
+    old = inbox.take_one(claim_id="first")
+    pass_time(inbox.database, 3600)
+    inbox.run_due()
+    just_after(monkeypatch, resume, "_locate_claim", partial(claim_next, inbox))
+    # The retry rolls back the other claim, so only a retried resumption gets the event.
+    assert [event.generation for event in inbox.resume("first", old)] == [2]
+
+
+def test_ask_starts_again_if_its_claim_has_just_begun(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    event_id = inbox.publish().event_id
+    release = Release(event_id, 1, ask=inbox.tenant.agent().publication())
+    just_after(monkeypatch, fence, "get_own_event", partial(claim_next, inbox))
+    with pytest.raises(StaleClaim):  # The retry rolls back the claim.
+        inbox.run(lambda session: ask_and_wait(session, inbox.agent, release))
+    assert inbox.state(event_id) is State.CLAIMABLE
