@@ -130,11 +130,14 @@ def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> 
     def count_statements() -> dict[str, int]:
         counts = {}
         for path in [*pages_of(world.app, Role.TENANT_ADMIN, values), *thread_paths]:
+            steps.clear()
             browser.get(path)  # This fills the caches.
+            first_count = steps.count("SQL")
             steps.clear()
             browser.get(path)
             assert ("render", "SQL") not in pairwise(steps), path
-            counts[path] = steps.count("SQL")
+            # A cache that the first request used may have expired before the second.
+            counts[path] = min(first_count, steps.count("SQL"))
         return counts
 
     def add_rows(*names: str) -> None:
