@@ -210,3 +210,10 @@ def test_new_token_evicts_old_tokens_from_memory(
     shift_process_clock(world, seconds)
     world.state.authenticator.load_caller(old.claims)  # This is cached as another token.
     assert (identify(alice.token).token is old.token) is is_kept
+
+
+def test_lost_grant_is_reported_before_an_invalid_body(world: World, alice: Caller) -> None:
+    alice.claim()
+    assert alice.post("A/inbox/claim", {"limit": "x"}).status_code == 422
+    execute(world, delete(GrantedScope).where(GrantedScope.scope.like("%:claim")))
+    assert problem(alice.post("A/inbox/claim", {"limit": "x"})) == (403, "insufficient-scope")

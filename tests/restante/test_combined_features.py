@@ -9,6 +9,7 @@ from sqlalchemy import update
 
 from restante.bulk import jobs, runner
 from restante.coordination import assignments
+from restante.coordination.rerouting import run_timer
 from restante.erasure.agents import erase_agent_batch, start_agent_erasure
 from restante.erasure.events import erase_event
 from restante.errors import EventFinal, RecipientRefused, StaleClaim, ValidationFailed
@@ -284,3 +285,37 @@ def test_expired_event_stays_expired_before_its_timer_runs(
         State.EXPIRED,
         [("expired", "expires_at")],
     )
+
+
+def test_assignment_rejected_after_its_deadline_is_not_rerouted(tenant: Tenant) -> None:
+    first, second = tenant.agent(), tenant.agent()
+    assign(tenant, first, second, deadline_seconds=60)
+    event = first.take_one(lease_seconds=300)
+    pass_time(tenant.database, 90)
+    first.reject(event)
+    assert (load_assignment(tenant).state, second.take()) == ("expired", [])
+
+
+@pytest.mark.parametrize(
+    ("deadline", "state", "rerouted"), [(None, "assigned", 1), (90, "expired", 0)]
+)
+def test_last_lease_expiry_reroutes_an_assignment_until_its_deadline(
+    tenant: Tenant, deadline: int | None, state: str, rerouted: int
+) -> None:
+    first, second = tenant.agent(), tenant.agent()
+    assign(tenant, first, second, deadline_seconds=deadline)
+    for _ in range(first.row(load_assignment(tenant).event_id).max_attempts - 1):
+        first.fail(first.take_one())
+    first.take_one(lease_seconds=30, resumable=True)
+    pass_time(tenant.database, 120)
+    first.run_due()
+    assert (load_assignment(tenant).state, len(second.take())) == (state, rerouted)
+
+
+def test_unread_timer_ignores_a_completed_assignment(tenant: Tenant) -> None:
+    first, second = tenant.agent(), tenant.agent()
+    assignment_id = assign(tenant, first, second, unread_timeout_seconds=60)
+    first.ack(first.take_one())
+    pass_time(tenant.database, 90)
+    assert not first.run(lambda s: run_timer(s, assignment_id))
+    assert (load_assignment(tenant).state, second.take()) == ("completed", [])

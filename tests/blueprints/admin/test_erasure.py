@@ -395,3 +395,14 @@ def test_erased_events_can_be_read_over_every_protocol(
         assert (response.status_code, "error" in response.json) == (200, False), response.text
         results.append(response.text)
     assert MARKER not in str(results)
+
+
+def test_agent_erasure_keeps_a_schedule_with_other_recipients(
+    world: World, admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    for name, recipients in (("single", [alice.id]), ("shared", [alice.id, bob.id])):
+        event = {"recipients": recipients, "type": "note", "payload": {}}
+        bob.call_json("POST", "schedules", name=name, cron="0 9 * * *", event=event)
+    start_erasure(admin, alice)
+    run_bulk_jobs(world)
+    assert [bob.get(f"schedules/{name}").status_code for name in ("single", "shared")] == [404, 200]

@@ -235,3 +235,12 @@ def test_each_endpoint_requires_its_scope(world: World, alice: Caller, triager: 
     assert writer.post(f"{ADMIN}/quarantine/redrive", redrive).status_code == 200
     assert agent.get(f"{ADMIN}/quarantine").status_code == 403
     assert agent.post(f"{ADMIN}/quarantine/discard", redrive).status_code == 403
+
+
+def test_redrive_filter_selects_only_the_named_project(
+    alice: Caller, bob: Caller, triager: Caller
+) -> None:
+    quarantine_events(alice, bob, "x")
+    for project, total in (("main", 1), ("other", 0), ("unknown", 0)):
+        body = {"filter": {"project": project}, "reason": "fixed", "dry_run": True}
+        assert triager.post(f"{ADMIN}/quarantine/redrive", body).json["total"] == total

@@ -10,6 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.listing import list_entries
+from restante.auth.signatures.jwk import is_weak_modulus
 from tests.blueprints.support.problems import problem
 from tests.support.signer import number, public_jwk
 from tests.support.vectors import rfc9421 as vectors
@@ -182,3 +183,8 @@ def test_key_creation_and_revocation_are_audited(world: World, alice: Caller) ->
         ("signing_key.create", alice.id),
         ("signing_key.revoke", alice.id),
     ]
+
+
+def test_rsa_modulus_with_close_factors_is_weak() -> None:
+    assert is_weak_modulus(1_000_000_007 * 1_000_000_009)
+    assert not is_weak_modulus(1_000_000_007 * (2**127 - 1))

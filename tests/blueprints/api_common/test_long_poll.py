@@ -6,6 +6,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -21,6 +22,7 @@ from restante.inbox.reading import read
 from restante.models.accounts import GrantedScope
 from restante.models.auth import Credential
 from restante.notifications.hub import Subscription
+from tests.blueprints.support.waits import replace_waits
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 from tests.support.world import Caller, World, verbs
 
@@ -281,3 +283,23 @@ def test_publish_between_query_and_wait_is_not_missed(
     Caller(world.app.test_client(), bob.id, bob.secret, bob.token).publish(alice)
     go_on.set()
     assert len(call.result(timeout=PATIENCE_SECONDS).json["events"]) == 1
+
+
+def test_long_poll_is_notified_of_events_in_a_regained_project(
+    world: World, ci: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grants = verbs("main") + verbs("other")
+    agent = world.agent("acme", "both", grants)
+    admin = world.service("acme", "admin", ["tenant:grants:write"])
+    set_grants = partial(admin.call_json, "PUT", f"admin/agents/{agent.id}/grants")
+    set_grants(grants=verbs("main"))
+    assert agent.claim() == []
+    script = replace_waits(world, monkeypatch)
+    response = script.get(
+        agent,
+        "A/inbox",
+        partial(set_grants, grants=grants),
+        partial(ci.publish, agent, project="other"),
+    )
+    assert [event["project"] for event in response.json["events"]] == ["other"]
+    assert script.notified[1:] == [True]

@@ -87,3 +87,12 @@ def test_ended_login_is_listed_until_it_is_replaced_or_dismissed(
     assert "Run restante-agent login on desktop." in browser.page.text
     browser.submit(f"/inboxes/{alice.id}/credentials/{login_id}/revoke", dismiss="1")
     assert (browser.heading, alert_titles(browser)) == ("Overview", [])
+
+
+def test_expired_login_cannot_be_extended(world: World, alice: Caller) -> None:
+    login_id = encode_id(Prefix.KEY, add_login(world, alice, 91, 2))
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get("/overview")
+    path = f"/inboxes/{alice.id}/credentials/{login_id}/extend"
+    assert browser.post(path, {"csrf": browser.token()}).status_code == 409
+    assert "Only a login that has not ended" in browser.page.text

@@ -86,3 +86,16 @@ def test_device_gets_its_login_again_only_with_the_same_key(login: Login) -> Non
     assert poll(KEY) == first
     assert refresh(login, first, KEY).startswith("rstr_")
     assert poll(KEY) == poll(KEY, code=first) == "invalid_grant"
+
+
+def test_retry_key_does_not_recover_a_revoked_login(login: Login) -> None:
+    started = login.start()
+    login.approve(started.user_code)
+    grant_type = "urn:ietf:params:oauth:grant-type:device_code"
+    poll = partial(
+        redeem, login, grant_type=grant_type, device_code=started.device_code, retry_key=KEY
+    )
+    token = poll()
+    assert token.startswith("rstr_")
+    login.world.client.post("/oauth/revoke", data={"token": token}, headers=login.bob.basic)
+    assert poll() == "invalid_grant"

@@ -16,6 +16,7 @@ from restante.models.accounts import Client, GrantedScope
 from restante.models.auth import Credential, ServerKey
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.forged_tokens import header_of
+from tests.blueprints.oauth.login_helpers import Login
 from tests.blueprints.support.tokens import identify_token, read_inbox
 from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World
@@ -92,3 +93,21 @@ def test_successor_of_a_removed_key_is_accepted(world: World, bob: Caller) -> No
     world.state.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
     assert read_inbox(world, bob.signed_in().token).status_code == 200
     assert read_inbox(world, bob.token).status_code == 401
+
+
+def test_repeated_revocation_is_audited_once(login: Login) -> None:
+    agent, refresh_token = login.bob, login.log_in().refresh_token
+    for token in [agent.token, refresh_token] * 2:
+        response = agent.client.post("/oauth/revoke", data={"token": token}, headers=agent.basic)
+        assert response.status_code == 200
+    assert login.audited("token.revoke") == 2
+    assert (agent.get("A/inbox").status_code, login.refresh(refresh_token)) == (401, None)
+
+
+def test_refresh_token_without_remaining_scopes_is_inactive(login: Login) -> None:
+    agent, form = login.bob, {"token": login.log_in("agent:main:read").refresh_token}
+    response = agent.client.post("/oauth/introspect", data=form, headers=agent.basic)
+    assert (response.json["active"], response.json["scope"]) == (True, "agent:main:read")
+    change(login.world, delete(GrantedScope))
+    response = agent.client.post("/oauth/introspect", data=form, headers=agent.basic)
+    assert response.json == {"active": False}

@@ -6,10 +6,12 @@ import pytest
 from sqlalchemy import delete
 
 from restante.accounts.projects import create_project
+from restante.auth.oauth.device_flow import DevicePollError
 from restante.errors import Overloaded
 from restante.models.accounts import GrantedScope
 from restante.semaphore import ANONYMOUS
 from restante_server.fairness.scheduler import current_ticket
+from tests.blueprints.oauth.login_helpers import Login
 from tests.blueprints.support.tokens import identify_token
 from tests.support.world import Caller, World
 
@@ -202,3 +204,30 @@ def test_internal_error_leaks_no_details(
     response = bob.request_token()
     assert response.status_code == 500
     assert "secret detail" not in response.text
+
+
+def test_device_code_is_invalid_after_its_scopes_are_withdrawn(login: Login) -> None:
+    started = login.start(asked="agent:main:read")
+    assert login.approve(started.user_code)
+    login.run(lambda s: s.execute(delete(GrantedScope)))
+    assert login.poll(started.device_code) is DevicePollError.INVALID
+
+
+def test_default_project_scope_needs_a_default_project(world: World) -> None:
+    response = world.agent("acme", "bob", ["agent:main:read"]).request_token("agent:~:read")
+    assert response.json["scope"] == "agent:main:read"
+    world.tenant("empty")
+    response = world.service("empty", "audit", ["tenant:audit:read"]).request_token("agent:~:read")
+    assert (response.status_code, response.json["error"]) == (400, "invalid_scope")
+
+
+def test_malformed_credentials_are_rejected_with_the_reason(alice: Caller) -> None:
+    two_headers = {"Authorization": f"{alice.basic['Authorization']}, Basic eDp5"}
+    for form, headers, reason in (
+        ({}, two_headers, "more than one Authorization header"),
+        ({"client_assertion": "a.b.c"}, {}, "Send both client_assertion and"),
+        ({"client_id": "x" * 1_000}, {}, "must be at most"),
+    ):
+        response = alice.client.post("/oauth/token", data=FORM | form, headers=headers)
+        assert (response.status_code, response.json["error"]) == (400, "invalid_request")
+        assert reason in response.json["error_description"]

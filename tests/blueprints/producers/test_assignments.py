@@ -308,3 +308,10 @@ def test_cancellation_is_reported_only_if_requested(
     created = assign(alice, one, report=report)
     alice.post(f"assignments/{created['assignment_id']}/cancel", {"reason": "done"})
     assert [event["payload"]["status"] for event in alice.claim()] == statuses
+
+
+def test_assignment_without_an_event_can_be_cancelled(one: Caller, producer: Caller) -> None:
+    created = assign(producer, one, capability="unknown")
+    assert (created["state"], created["event_id"]) == ("unroutable", None)
+    producer.call_json("POST", f"assignments/{created['assignment_id']}/cancel", reason="obsolete")
+    assert read(producer, created)["state"] == "cancelled"

@@ -10,10 +10,11 @@ from functools import partial
 from typing import Any
 
 import pytest
-from sqlalchemy import func, select
+from sqlalchemy import delete, func, select
 
 from restante.ids import Prefix, decode_id
 from restante.inbox.state import retention, timers
+from restante.models.inbox import InboxEvent
 from restante.models.notifications import Notification
 from restante.notifications.notify import OUTCOME
 from tests.blueprints.support.assignments import assign
@@ -189,3 +190,10 @@ def test_waiting_costs_few_statements(
     with record_statements() as total:
         assert waits.get(bob, path, ack).json["status"] == "completed"
     assert len(total) - len(by_ack) <= 8, total
+
+
+def test_event_deleted_during_the_wait_returns_404(
+    world: World, alice: Caller, ci: Caller, waits: Waits
+) -> None:
+    delete_event = partial(world.state.database.run, lambda s: s.execute(delete(InboxEvent)))
+    assert waits.get(ci, publish(ci, alice), delete_event).status_code == 404

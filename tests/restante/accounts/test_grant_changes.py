@@ -8,10 +8,12 @@ import pytest
 from sqlalchemy import select
 
 from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import load_agents
 from restante.accounts.grants import (
     change_grants,
     get_grants,
     list_agent_grants,
+    set_default_project,
 )
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound, ValidationFailed
@@ -96,3 +98,19 @@ def test_agents_are_listed_by_name_with_grants(tenant: Tenant) -> None:
     assert listed(project="p") == [both.id]
     assert listed(project="p", action=ScopeAction.MEMORY) == []
     assert listed(name_part=narrow.agent.name) == [narrow.id]
+
+
+def test_default_project_needs_an_admin_and_a_scope_in_the_project(tenant: Tenant) -> None:
+    inbox, operator = tenant.agent("q"), AdminCaller(tenant.id, BY, role=Role.OPERATOR, sudo=True)
+    with pytest.raises(PermissionDenied):
+        inbox.run(lambda s: set_default_project(s, operator, name_of(inbox), "q"))
+    with pytest.raises(ValidationFailed):
+        inbox.run(lambda s: set_default_project(s, admin(tenant), name_of(inbox), "p"))
+    changed = inbox.run(lambda s: set_default_project(s, admin(tenant), name_of(inbox), "q"))
+    assert changed.default_project == "q"
+
+
+def test_load_agents_rejects_an_agent_of_another_tenant(tenant: Tenant) -> None:
+    inbox, foreign = tenant.agent(), make_tenant(tenant.database).agent()
+    with pytest.raises(NotFound):
+        inbox.run(lambda s: load_agents(s, tenant.id, [inbox.id, foreign.id]))

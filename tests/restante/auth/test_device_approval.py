@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
+from sqlalchemy import update
 
 from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project
@@ -17,6 +18,7 @@ from restante.auth.oauth.device_approval import (
     deny,
     find_device_request,
     list_agent_choices,
+    require_agent,
     review_device,
 )
 from restante.auth.oauth.device_flow import (
@@ -31,6 +33,7 @@ from restante.ids import Prefix, encode_id, new_id
 from restante.members.accounts import create_member
 from restante.members.links import create_link, sign_in_by_link
 from restante.members.sessions import resume_session, revoke_all_sessions
+from restante.models.accounts import Client
 from restante.models.members import LinkPurpose, Member, Role
 from tests.databases.races.players import Player
 from tests.support.databases.per_worker import TestDatabase
@@ -198,3 +201,16 @@ def test_ending_other_sessions_takes_effect_immediately(
     assert [found is not None for found in alive] == [True, False, False, True]
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
     assert [e.reason for e in entries if e.action == "session.revoke"] == [operator.email] * 2
+
+
+def test_disabled_agent_cannot_be_chosen_for_a_device(
+    database: TestDatabase, tenant: Tenant, operator: Member
+) -> None:
+    dock, code = agent(database, tenant, "dock"), waiting(database).user_code
+    device = database.run(lambda s: find_device_request(s, code, member=operator))
+    assert device is not None
+    database.run(lambda s: s.execute(update(Client).values(status="disabled")))
+    review = database.run(lambda s: review_device(s, tenant.id, device, principal_id=dock))
+    assert review.blocked_reason == "This agent is disabled."
+    with pytest.raises(NotFound):
+        database.run(lambda s: require_agent(s, tenant.id, dock))

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from sqlalchemy import select
+from sqlalchemy import select, update
 
 from restante.bulk import jobs, remaining
 from restante.bulk.runner import CANARY_TIMEOUT, tenants_with_due_jobs
+from restante.ids import new_id
 from restante.inbox.events.failures import Failure
 from restante.inbox.state import cancel
 from restante.lifecycle import State
@@ -197,3 +198,18 @@ def test_job_waits_while_its_canary_waits_for_an_answer(inbox: AgentInbox) -> No
         owner.ack(owner.take_one())
     run_next_check(inbox)
     assert read(inbox, job_id).done == 3
+
+
+def test_running_job_cannot_be_continued(inbox: AgentInbox) -> None:
+    job_id, ids = start_canary_job(inbox)
+    assert inbox.run(lambda s: remaining.continue_job(s, admin_of(inbox.tenant), job_id)) is None
+    work_off(inbox)
+    assert [inbox.state(event_id) for event_id in ids[1:]] == [State.QUARANTINED] * 2
+
+
+def test_job_stops_if_its_canary_no_longer_exists(inbox: AgentInbox) -> None:
+    job_id, ids = start_canary_job(inbox)
+    inbox.run(lambda s: s.execute(update(BulkJob).values(canary_id=new_id())))
+    run_next_check(inbox)
+    assert list_stopped(inbox) == [job_id]
+    assert [inbox.state(event_id) for event_id in ids[1:]] == [State.QUARANTINED] * 2

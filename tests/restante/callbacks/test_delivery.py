@@ -11,11 +11,14 @@ from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks import registration
+from restante.callbacks.attempts import end_lease
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import LeaseEnded, prepare_batch
-from restante.callbacks.scheduler import Capacity
+from restante.callbacks.open_requests import can_send_more
+from restante.callbacks.scheduler import Capacity, renew_lease
 from restante.context import Limits
 from restante.egress.errors import FailureCause
+from restante.errors import CallbackConflict
 from restante.instrumentation import EngineMetric
 from restante.models.accounts import GrantedScope
 from restante.models.callbacks import CallbackMode
@@ -377,3 +380,36 @@ def test_deliveries_count_towards_max_claims_per_hour(hooks: Hooks, inbox: Agent
     assert hooks.pass_once() == 0
     pass_time(inbox.database, 101)
     assert hooks.pass_once() == 2
+
+
+def test_grant_withdrawn_during_a_lease_stops_delivery(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    hooks.active(inbox)
+    relay = hooks.relay()
+    (lease,) = relay.acquire_leases(Capacity()).leases
+    inbox.run(lambda s: s.execute(delete(GrantedScope)))
+    assert (relay.run_lease(lease), hooks.receiver.requests) == (0, [])
+    assert states(inbox) == [("pending", 0)]
+
+
+def test_stale_lease_cannot_change_the_callback(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    (lease,) = hooks.relay().acquire_leases(Capacity()).leases
+    hooks.decide(callback, CallbackTransition.SUSPEND)
+    hooks.decide(callback, CallbackTransition.RESUME)
+    before = hooks.row(callback)
+    inbox.run(lambda s: renew_lease(s, lease))
+    inbox.run(lambda s: end_lease(s, lease, concurrency=1, idle=True))
+    assert hooks.row(callback) == before
+    with pytest.raises(LeaseEnded):
+        inbox.run(lambda s: can_send_more(s, lease, []))
+
+
+def test_callback_is_resumed_only_for_the_reviewed_url(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    reviewed = hooks.decide(hooks.active(inbox), CallbackTransition.SUSPEND)
+    reviewed.url += "/previous"
+    with pytest.raises(CallbackConflict, match="URL changed"):
+        hooks.decide(reviewed, CallbackTransition.RESUME)
+    assert hooks.pass_once() == 0

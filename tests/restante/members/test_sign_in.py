@@ -42,6 +42,7 @@ from restante.models.members import (
     Role,
     SignInLink,
 )
+from restante.permissions.roles import PermissionDenied
 from tests.databases.races.players import Player
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant, make_tenant
@@ -268,3 +269,11 @@ def test_sign_in_is_audited_without_secrets(
         ("session.end", "done", "member"),
     ]
     assert not any(text in repr(entries) for text in (secret, token))
+
+
+def test_passkey_cannot_start_a_session_with_an_identity_provider(
+    database: TestDatabase, operator: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(database.context, "has_identity_provider", True)
+    with pytest.raises(PermissionDenied, match="identity provider"):
+        database.run(lambda s: begin_session(s, operator, method=LoginMethod.PASSKEY))

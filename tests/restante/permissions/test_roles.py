@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from restante.accounts.admin import AdminCaller
@@ -9,7 +11,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.errors import InsufficientScope
 from restante.models.accounts import PrincipalKind
 from restante.models.members import Member, Role
-from restante.permissions.principal import Principal
+from restante.permissions.principal import AnsweredByPeople, Principal
 from restante.permissions.roles import (
     RULES,
     Permission,
@@ -19,6 +21,7 @@ from restante.permissions.roles import (
     scopes_for_permission,
 )
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.quick
 
@@ -114,3 +117,10 @@ def test_cannot_grant_tenant_scope_without_holding_it() -> None:
         operator(Role.OPERATOR).require_can_act_as([READ])
     with pytest.raises(SudoRequired):
         operator(Role.TENANT_ADMIN, sudo=False).require_can_grant([redrive])
+
+
+def test_agent_cannot_claim_in_a_named_project_if_people_answer(inbox: AgentInbox) -> None:
+    agent = replace(inbox.agent, answered_by_people=True)
+    assert agent.require(ScopeAction.READ, "p").slug == "p"
+    with pytest.raises(AnsweredByPeople):
+        agent.require(ScopeAction.CLAIM, "p")

@@ -14,7 +14,9 @@ from restante.models.bulk import BulkAction, BulkJob
 from restante.models.inbox import Inbox
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied
+from restante.quarantine.amend import AssignmentNotAmendable, amend
 from restante.quarantine.redrive import DEDUP_HORIZON
+from tests.restante.coordination.assignments import assign
 from tests.restante.quarantine.factories import (
     admin_of,
     order,
@@ -89,3 +91,11 @@ def test_caller_cannot_overwrite_values_redacted_for_them(inbox: AgentInbox) -> 
         with unchanged(inbox.database), pytest.raises(PermissionDenied, match="Ask a tenant admin"):
             inbox.run(lambda s, v=verb: v(s, member, amendment(ids[0])))
     assert read(inbox, start(inbox, amendment(ids[0]))).total == 1
+
+
+def test_event_of_an_assignment_cannot_be_amended(inbox: AgentInbox) -> None:
+    assign(inbox.tenant, inbox)
+    event, actor = inbox.take_one(), admin_of(inbox.tenant).audit.actor
+    inbox.reject(event)
+    with unchanged(inbox.database), pytest.raises(AssignmentNotAmendable):
+        inbox.run(lambda s: amend(s, inbox.tenant.id, event.id, b"{}", by=actor, reason="fix"))

@@ -7,6 +7,7 @@ import pytest
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.members import PREVIEW, ScopeSetup
+from tests.blueprints.support.administration import administrator, step
 from tests.support.world import verbs
 
 pytestmark = pytest.mark.quick
@@ -91,3 +92,10 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     assert (form["had"], form["grant"]) == ("agent:main:claim", "agent:other:publish")
     assert len(audit_entries(setup.world)) == before
     assert "agent:main:claim" in setup.held()
+
+
+def test_scopes_of_a_removed_agent_cannot_be_edited(setup: ScopeSetup) -> None:
+    setup.admin.get(f"/inboxes/{setup.agent.id}/grants")
+    form = {"csrf": setup.admin.token(), "agent": setup.agent.id, "grant": "agent:other:read"}
+    step(administrator(setup.world), setup.agent, "remove")
+    assert setup.admin.post(PREVIEW, form).status_code == 404

@@ -75,3 +75,15 @@ def test_scheduled_event_is_delivered_now(world: World, alice: Caller, bob: Call
     assert "Delivered early by " in browser.page.text
     assert "Deliver now" not in browser.page.buttons()
     assert (actions(world).count(("event.deliver", "done")), len(alice.claim())) == (1, 1)
+
+
+def test_invalid_release_form_keeps_the_lease(world: World, alice: Caller, bob: Caller) -> None:
+    bob.publish(alice)
+    (event,) = alice.claim()
+    browser, action = signed_in(world), f"/inboxes/{alice.id}/release"
+    browser.get(action)
+    form = browser.page.form(action)
+    assert "Enter a reason of up to" in browser.post(action, form | {"why": "x" * 5_000}).text
+    del form["lease"]
+    assert "Select at least one lease" in browser.post(action, form).text
+    assert alice.get(f"A/inbox/{event['event_id']}").json["status"] == "claimed"

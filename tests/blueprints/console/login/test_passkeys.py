@@ -441,3 +441,21 @@ def test_link_to_a_question_leads_through_a_sign_in(world: World, admin: Member)
     assert browser.signs_in(admin).headers["Location"] == f"{NEW}?next={link}"
     assert enrol(browser, key, next=link).headers["Location"] == link
     assert present(Browser(world), key, sign_in).headers["Location"] == link
+
+
+def test_enrolment_rejects_the_challenge_of_another_browser(
+    world: World, admin: Member, browser: Browser
+) -> None:
+    options = PasskeyForm.open(signed_in(world, admin), NEW).fetch_options()
+    PasskeyForm.open(browser, NEW).submit(Authenticator().create(options))
+    assert refusal(browser) == PasskeyFailure.CHALLENGE
+    assert stored(world, admin) == []
+
+
+def test_confirmation_is_skipped_only_after_a_recent_sign_in(
+    world: World, browser: Browser, key: Authenticator
+) -> None:
+    world.pass_time(1_200)
+    assert browser.get(f"{CONFIRM}?next=/members").status_code == 200
+    present(browser, key, CONFIRM)
+    assert browser.get(f"{CONFIRM}?next=/members").headers["Location"] == "/members"

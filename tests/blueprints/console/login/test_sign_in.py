@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 
 import pytest
+from sqlalchemy import update
 
 from restante.members.accounts import create_member
 from restante.members.links import create_link
+from restante.models.accounts import Tenant
 from restante.models.members import LinkPurpose, Role
 from tests.support.world import World
 
@@ -72,3 +74,11 @@ def test_404_is_html_for_browsers_and_json_for_programs(
     assert (actual.status_code, actual.mimetype) == (404, "application/problem+json")
     assert client.get("/sign-in/rstl_none", base_url=base).status_code == 404
     assert client.get("/sign-in", base_url="http://other.example").status_code == 421
+
+
+def test_link_of_a_suspended_tenant_returns_403(world: World, link: str) -> None:
+    client, base = world.app.test_client(), world.state.settings.public_url
+    form = extract_csrf(client.get(link, base_url=base).text)
+    world.state.database.run(lambda s: s.execute(update(Tenant).values(status="suspended")))
+    assert client.post(link, base_url=base, data=form).status_code == 403
+    assert client.get("/account", base_url=base).headers["Location"].startswith("/sign-in")

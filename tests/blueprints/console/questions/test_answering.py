@@ -322,3 +322,24 @@ def test_event_and_conversation_pages_name_the_person(
     (link,) = [a for a in person.page.all("a") if a.text == "Conversation"]
     person.get(link.attributes["href"])
     assert "Answered by ops@example.com" in person.page.one("ol", id="messages").text
+
+
+def test_event_claimed_before_people_took_over_can_be_answered(
+    alice: Caller, bob: Caller, admin: Caller, person: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A claim that commits during the takeover is not released.
+    monkeypatch.setattr("restante.questions.answerers._release_leases", lambda *_: None)
+    event_id = ask(alice, bob, {"text": "Go?"})
+    assert len(bob.claim()) == 1
+    assert change(admin, bob, answered_by=["ops@example.com"]).status_code == 200
+    assert 'value="accept"' in person.get(f"/questions/{event_id}").text
+    assert reply(person, event_id, decision="accept").status_code == 303
+    assert alice.get(f"events/{event_id}").json["status"] == "completed"
+
+
+def test_question_without_a_proposal_cannot_be_edited(
+    alice: Caller, approvals: Caller, person: Browser
+) -> None:
+    event_id = ask(alice, approvals, {"text": "Go?"})
+    assert reply(person, event_id, decision="edit", proposal="1").status_code == 422
+    assert alice.get(f"events/{event_id}").json["status"] == "pending"

@@ -187,3 +187,11 @@ def test_schedule_pauses_when_its_member_loses_access(
     publish_due_occurrences(world)
     assert "no longer an admin" in signed_in(world).get(path).text
     assert not alice.claim()
+
+
+def test_new_schedule_needs_a_recipient_that_can_claim(world: World) -> None:
+    world.agent("acme", "reader", ["agent:main:read"])
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get(NEW)
+    assert browser.send(NEW, **FORM | {"recipient": "reader"}).status_code == 422
+    assert "cannot claim events" in browser.page.one("p", id="error-recipient").text

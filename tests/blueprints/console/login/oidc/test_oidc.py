@@ -252,3 +252,10 @@ def test_saved_form_outlasts_a_sign_in_in_another_tab(visitor: Visitor, world: W
     saved = visitor.post("/services/new", name="shop").location.partition("next=")[2]
     visitor.sign_in()
     assert 'value="shop"' in visitor.get(saved).text
+
+
+def test_disabled_invitee_is_not_bound_to_the_identity(visitor: Visitor, world: World) -> None:
+    member = invited(world)
+    world.state.database.run(lambda s: deactivate_member(s, member.tenant_id, member.id))
+    assert visitor.sign_in().status_code == 403
+    assert world.state.database.run(lambda s: get_member_by_email(s, EMAIL)).oidc_hash is None

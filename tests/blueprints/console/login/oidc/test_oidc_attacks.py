@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from restante.members.oidc_settings import RETURN_PATH
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited, last_reason
 from tests.blueprints.console.support.rogue_provider import RogueProvider
 from tests.support.world import World
@@ -169,3 +170,29 @@ def test_starting_sign_in_is_rate_limited(visitor: Visitor) -> None:
         for _ in range(61)
     ]
     assert codes == [200] * 60 + [429]
+
+
+def test_head_request_does_not_use_the_code(visitor: Visitor) -> None:
+    params = visitor.provider.approve(visitor.leave())
+    response = visitor.client.head(RETURN_PATH, base_url=visitor.base, query_string=params)
+    assert (response.status_code, visitor.is_in()) == (405, False)
+    assert visitor.come_back(params).status_code == 303
+
+
+def test_response_without_a_code_is_rejected(visitor: Visitor, world: World) -> None:
+    visitor.come_back(visitor.provider.approve(visitor.leave()) | {"code": ""})
+    assert "code is missing" in last_reason(world)
+    assert not visitor.is_in()
+
+
+def test_token_response_without_an_id_token_is_rejected(visitor: Visitor, world: World) -> None:
+    visitor.provider.answers["/token"] = (200, b'{"access_token": "a", "token_type": "Bearer"}')
+    visitor.sign_in()
+    assert "no ID token" in last_reason(world)
+    assert not visitor.is_in()
+
+
+def test_malformed_key_set_prevents_sign_in(visitor: Visitor) -> None:
+    visitor.provider.answers["/jwks"] = (200, b'{"keys": "none"}')
+    assert visitor.sign_in().status_code == 502
+    assert not visitor.is_in()

@@ -149,3 +149,10 @@ def test_reauthentication_applies_the_current_groups(visitor: Visitor) -> None:
         url = visitor.onward(visitor.post("/sign-in/again/oidc"))
         assert visitor.come_back(visitor.provider.approve(url, groups=groups)).status_code == status
         assert visitor.is_in() == (status == 303)
+
+
+def test_groups_do_not_admit_a_disabled_invitee(visitor: Visitor, world: World) -> None:
+    member = invited(world)
+    world.state.database.run(lambda s: deactivate_member(s, member.tenant_id, member.id))
+    assert visitor.sign_in(groups=["on-call"]).status_code == 403
+    assert world.state.database.run(lambda s: get_member_by_email(s, EMAIL)).oidc_hash is None
