@@ -76,3 +76,14 @@ def test_batch_of_rejections_is_spread_over_other_candidates(
     held = [{"event_id": event["event_id"], **refusal} for event in one.claim(limit=10)]
     assert one.post("A/inbox/settle", {"reject": held}).status_code == 200
     assert [len(agent.claim(limit=10)) for agent in (two, last)] == [7, 7]
+
+
+def test_sticky_key_follows_a_rerouted_assignment(
+    one: Caller, two: Caller, producer: Caller
+) -> None:
+    fields = {"policy": "sticky", "sticky_key": "acme/site"}
+    assign(producer, one, two, **fields)
+    (event,) = one.claim()
+    one.call_json("POST", f"A/inbox/{event['event_id']}/reject", claim_generation=1, reason="no")
+    assign(producer, one, two, **fields)
+    assert (len(one.claim()), len(two.claim())) == (0, 2)

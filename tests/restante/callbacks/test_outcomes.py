@@ -86,6 +86,7 @@ INVALID = {
     "must be one of": ("done", b"{}"),
     "not valid JSON": ("ack", b'{"result": NaN}'),
     "the body": ("ack", b"[]"),
+    "too large": ("release", b" " * 1_000_000),
     "ask": ("release", b'{"ask": {}}'),
     "nested deeper": ("ack", b'{"result": %b}' % (b"[" * 65 + b"]" * 65)),
     "progress": ("ack", b'{"progress": {"a": "%b"}}' % (b"a" * 5000)),
