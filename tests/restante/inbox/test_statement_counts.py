@@ -42,6 +42,7 @@ def test_publish_statements(inbox: AgentInbox, size: int) -> None:
     ]
 
 
+@pytest.mark.quick
 @SIZES
 def test_claim_statements(inbox: AgentInbox, size: int) -> None:
     inbox.publish_many(inbox.publication() for _ in range(size))
