@@ -7,9 +7,10 @@ as a claim does.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from datetime import datetime
 from enum import StrEnum, auto
+from typing import Any
 
 from sqlalchemy import bindparam, case, func, select
 from sqlalchemy.orm import Session
@@ -171,14 +172,19 @@ def list_waits(
     ):
         by_reason = dict[WaitReason, Wait]()
         in_order = sorted(pending, key=lambda row: row.sequence_number)
-        groups = [(StoredRow(*columns), count) for *columns, count in in_order]
+        groups = [(_build_row(row), row.events) for row in in_order]
         if count := item.counts[Status.SCHEDULED]:
-            groups += [(StoredRow(*row), count) for row in scheduled]
+            groups += [(_build_row(row), count) for row in scheduled]
         for row, count in groups:
             if reason := decide_reason(row, facts):
                 by_reason.setdefault(reason, Wait(reason, facts, row, 0)).count += count
         waits[item.agent.id] = sorted(by_reason.values(), key=_rank)
     return waits
+
+
+def _build_row(columns: Sequence[Any]) -> StoredRow:
+    """Build a row from the leading columns. On MySQL, `RepeatedSelect` adds a column of its own."""
+    return StoredRow(*columns[: len(fields(StoredRow))])
 
 
 def _rank(wait: Wait) -> tuple[bool, bool, int]:
