@@ -42,6 +42,7 @@ from restante.models.inbox import (
     EventHistory,
     EventRun,
     Inbox,
+    InboxEvent,
     InboxOutage,
     KeptPayload,
     ScheduledEvent,
@@ -50,6 +51,7 @@ from restante.models.members import FormDraft
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
+from restante.storage.statements import BulkUpdate
 
 ERASED = "erased"
 """The reason of a cancellation, in place of the text that a person gave."""
@@ -141,10 +143,7 @@ def _erase_event(
         keys = ordering.lock_keys(session, ordering.key_ids([event.row]))
         transitions.release_keys(session, [event.row], keys)
         # The ordering key keeps its counters, but nothing links it to this event any more.
-        session.execute(
-            rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0, key_hash=None),
-            rows.primary_key(event.row),
-        )
+        _UNLINK.defer(session, [(rows.primary_key(event.row), ())])
     lapses.delete_lapses(session, [event_id])
     session.execute(delete(EventFailure).where(EventFailure.event_id == event_id))
     _erase_amendments(session, tenant_id, event_id)
@@ -280,3 +279,6 @@ def _erase_task(session: Session, task_id: bytes) -> None:
         .where(A2ATask.task_id == task_id)
         .values(context_id=context_id.encode(), context_hash=hash_key(context_id), stored_bytes=0)
     )
+
+
+_UNLINK = BulkUpdate(InboxEvent, payload_bytes=0, key_hash=None)

@@ -6,6 +6,7 @@ import re
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
+from itertools import chain
 from typing import Any
 
 from sqlalchemy import CompoundSelect, Connection, UpdateBase
@@ -13,6 +14,7 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy.exc import DBAPIError
 
 from restante.models.types import AnySelect
+from restante.storage.key_list import KeyList
 
 IS_OWN = "restante_is_own"
 """The key in `Connection.info` that tells the server's connections from an application's."""
@@ -36,20 +38,34 @@ class SqliteStatement:
 
     def run(self, connection: Connection, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """Execute the statement with values for its named parameters, and return its rows."""
-        arguments: list[Any] = []
-        lists = []
-        for name, bind in self._parameters:
-            value = values[name] if bind.required else bind.value
-            if bind.expanding:
-                arguments += value
-                lists.append(",".join("?" * len(value)))
-            else:
-                arguments.append(value)
-        rows = list(map(list, execute(connection, self._template % tuple(lists), [arguments])))
+        sql, arguments = self.bind(values)
+        rows = list(map(list, execute(connection, sql, [arguments])))
         for index, convert in self._converters:
             for row in rows:
                 row[index] = convert(row[index])
         return rows
+
+    def bind(self, values: Mapping[str, Any]) -> tuple[str, list[Any]]:
+        """Return the SQL and its positional arguments for the values of the named parameters."""
+        arguments: list[Any] = []
+        lists = []
+        for name, bind in self._parameters:
+            value = values[name] if bind.required else bind.value
+            if not bind.expanding:
+                arguments.append(_format_time(value) if type(value) is datetime else value)
+            elif isinstance(value, KeyList):
+                arguments += chain.from_iterable(value.keys)
+                placeholders = f"({','.join('?' * len(value.keys[0]))})"
+                lists.append("VALUES " + ",".join([placeholders] * len(value.keys)))
+            else:
+                arguments += value
+                lists.append(",".join("?" * len(value)))
+        return self._template % tuple(lists), arguments
+
+
+def _format_time(time: datetime) -> str:
+    """Return a time in exactly the format that SQLAlchemy writes, because SQLite compares the text."""
+    return time.isoformat(" ", "microseconds")
 
 
 def execute(connection: Connection, sql: str, value_sets: Sequence[Iterable[Any]]) -> list[Any]:
@@ -60,9 +76,8 @@ def execute(connection: Connection, sql: str, value_sets: Sequence[Iterable[Any]
     Raises:
         DBAPIError: The statement failed. The error does not contain the values.
     """
-    # SQLite compares times as text, so they need exactly the format that SQLAlchemy writes.
     stored = [
-        tuple([v.isoformat(" ", "microseconds") if type(v) is datetime else v for v in values])
+        tuple([_format_time(v) if type(v) is datetime else v for v in values])
         for values in value_sets
     ]
     many = len(stored) != 1

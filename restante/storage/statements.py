@@ -12,24 +12,43 @@ from functools import cached_property, partial
 from itertools import starmap
 from typing import Any, Generic, TypeVar, overload
 
-from sqlalchemy import CompoundSelect, Connection, TypeDecorator, UpdateBase
+from sqlalchemy import CompoundSelect, Connection, TypeDecorator, UpdateBase, bindparam, update
 from sqlalchemy.orm import Session
 
 from restante.models import Model
 from restante.models.types import AnySelect
 from restante.storage import sqlite_statements
 from restante.storage.delivery_session import DeliverySession, get_connection
+from restante.storage.key_list import Key, KeyList
 from restante.storage.mysql import rendering
-from restante.storage.mysql.batch import StatementResult, execute_batch
+from restante.storage.mysql.batch import Row, StatementResult, execute_batch
 from restante.storage.transaction import may_wait, retry_on_duplicate
 
-MAX_DELETE_KEYS = 500
-"""The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
+MAX_KEYS = 500
+"""The number of keys at which a statement is split. MariaDB turns 1,000 IN values into a join."""
 
 Values = Mapping[str, Any]
 
 
+T = TypeVar("T")
 RowT_co = TypeVar("RowT_co", covariant=True)
+
+
+class _Sql:
+    """A Core statement, which is compiled for each kind of database on its first use."""
+
+    def __init__(self, core: AnySelect | CompoundSelect[Any] | UpdateBase) -> None:
+        self._core = core
+        self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
+
+    def get_template(self, dialect: Any) -> str:
+        if dialect.is_mariadb not in self._templates:
+            self._templates[dialect.is_mariadb] = rendering.compile_template(self._core, dialect)
+        return self._templates[dialect.is_mariadb]
+
+    @cached_property
+    def sqlite(self) -> sqlite_statements.SqliteStatement:
+        return sqlite_statements.SqliteStatement(self._core)
 
 
 class CompiledStatement(Generic[RowT_co]):
@@ -62,8 +81,7 @@ class CompiledStatement(Generic[RowT_co]):
                 raise TypeError(
                     f"A compiled statement cannot convert {column}. Select it as stored."
                 )
-        self._core = core
-        self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
+        self._sql = _Sql(core)
         if row_type is not None and not isinstance(core, UpdateBase):
             columns = tuple(core.selected_columns.keys())
             if columns != row_type.__match_args__:
@@ -77,7 +95,7 @@ class CompiledStatement(Generic[RowT_co]):
         """Execute a SELECT and return its rows."""
         connection = get_connection(session)
         if connection.dialect.name == "sqlite":
-            return list(starmap(self._make_row, self._sqlite.run(connection, values)))
+            return list(starmap(self._make_row, self._sql.sqlite.run(connection, values)))
         (result,) = _execute(session, connection, [self._render(connection, values)])
         return list(starmap(self._make_row, result.rows))
 
@@ -91,6 +109,11 @@ class CompiledStatement(Generic[RowT_co]):
         results = _execute(session, connection, [self._render(connection, v) for v in value_sets])
         return [list(starmap(self._make_row, result.rows)) for result in results]
 
+    def rows_for_keys(self, session: Session, keys: Sequence[Key]) -> list[RowT_co]:
+        """Execute a SELECT from `key_list` for distinct keys. It locks rows in the order of the keys."""
+        results = self.rows_for_each(session, [{"keys": KeyList(part)} for part in _split(keys)])
+        return [row for rows in results for row in rows]
+
     def first(self, session: Session, values: Values) -> RowT_co | None:
         """Execute a SELECT and return its first row, or None."""
         rows = self.rows(session, values)
@@ -100,7 +123,7 @@ class CompiledStatement(Generic[RowT_co]):
         """Send a write with the session's next statement, or at once if the session cannot defer."""
         connection = get_connection(session)
         if connection.dialect.name == "sqlite":
-            self._sqlite.run(connection, values)
+            self._sql.sqlite.run(connection, values)
         else:
             _defer(session, connection, [self._render(connection, values)])
 
@@ -121,50 +144,31 @@ class CompiledStatement(Generic[RowT_co]):
             on_rows(self.rows(session, values))
 
     def rows_merged(self, session: Session, value_sets: Sequence[Values]) -> Sequence[RowT_co]:
-        """Return the rows of a SELECT for all sets of values, merged as in `defer_merged`."""
+        """Return the rows of a SELECT for all sets of values, with its conditions joined by OR.
+
+        The statement must end with its WHERE clause, and no row may match two sets.
+        """
         connection = get_connection(session)
         if connection.dialect.name == "sqlite" or not value_sets:
             return [row for values in value_sets for row in self.rows(session, values)]
-        results = _execute(session, connection, self._render_merged(connection, value_sets))
-        return [self._make_row(*row) for result in results for row in result.rows]
-
-    def defer_merged(self, session: Session, value_sets: Sequence[Values]) -> None:
-        """Do the work of one `defer` for each set of values, in a single statement.
-
-        The conditions are joined with OR, and a new value that differs between the sets becomes a
-        CASE. The statement must end with its WHERE clause, and no row may match two sets.
-        """
-        connection = get_connection(session)
-        if connection.dialect.name == "sqlite" or not isinstance(session, DeliverySession):
-            for values in value_sets:
-                self.defer(session, values)
-        else:
-            session.defer(*self._render_merged(connection, value_sets))
+        sql = rendering.render_merged(self._sql.get_template(connection.dialect), value_sets)
+        (result,) = _execute(session, connection, [sql])
+        return list(starmap(self._make_row, result.rows))
 
     def _render(self, connection: Connection, values: Values) -> str:
-        template = self._get_template(connection.dialect)
-        return template % {name: rendering.literal(value) for name, value in values.items()}
-
-    def _render_merged(self, connection: Connection, value_sets: Sequence[Values]) -> list[str]:
-        return rendering.render_merged(self._get_template(connection.dialect), value_sets)
-
-    def _get_template(self, dialect: Any) -> str:
-        if dialect.is_mariadb not in self._templates:
-            self._templates[dialect.is_mariadb] = rendering.compile_template(self._core, dialect)
-        return self._templates[dialect.is_mariadb]
-
-    @cached_property
-    def _sqlite(self) -> sqlite_statements.SqliteStatement:
-        return sqlite_statements.SqliteStatement(self._core)
+        return rendering.fill_template(self._sql.get_template(connection.dialect), values)
 
 
 class BulkInsert:
-    """A multi-row INSERT into some columns of a table, sent in as few statements as possible."""
+    """A multi-row INSERT into some columns of a table, sent in as few statements as possible.
 
-    def __init__(self, model: type[Model], *columns: str) -> None:
-        table = model.__table__
+    With `replace`, a row takes the place of an existing one with the same primary key.
+    """
+
+    def __init__(self, model: type[Model], *columns: str, replace: bool = False) -> None:
+        table, verb = model.__table__, "REPLACE" if replace else "INSERT"
         names = ", ".join(f"`{table.c[name].name}`" for name in columns)
-        self._prefix = f"INSERT INTO {table.name} ({names}) VALUES "  # noqa: S608 - not user input
+        self._prefix = f"{verb} INTO {table.name} ({names}) VALUES "
         self._sqlite = f"{self._prefix}({','.join('?' * len(columns))})"
 
     def defer(self, session: Session, rows: Sequence[tuple[Any, ...]]) -> None:
@@ -193,19 +197,60 @@ class BulkInsert:
                     session.connection()  # This sends the deferred statements.
 
 
-class BulkDelete:
-    """A DELETE of existing rows by primary key that reads and locks no other row.
+class BulkUpdate:
+    """An UPDATE of existing rows by primary key, in which each row has its own values.
 
-    The last column of the table's primary key must be an integer.
+    Args:
+        model: The table.
+        columns: The columns for which each row has a value.
+        inputs: The names of each row's further values, which only `expressions` use.
+        expressions: The new values of other columns. They can use a row's values with `bindparam`.
     """
+
+    def __init__(
+        self, model: type[Model], *columns: str, inputs: Sequence[str] = (), **expressions: Any
+    ) -> None:
+        table = model.__table__
+        own = {name: bindparam(name, type_=table.c[name].type) for name in columns}
+        statement = update(model).with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
+        self._sql = _Sql(statement.values(own | expressions))
+        self._parameters = (*columns, *inputs)
+        self._key_columns = table.primary_key.columns.keys()
+        self._sqlite_where = _match_key(self._key_columns)
+
+    def defer(self, session: Session, rows: Sequence[tuple[Key, Row]]) -> None:
+        """Update rows with the session's next statement, or at once if the session cannot defer.
+
+        Each item has a distinct primary key, and the values for `columns` and `inputs` in order.
+        """
+        if not rows:
+            return
+        connection = get_connection(session)
+        if connection.dialect.name == "sqlite":
+            self._run_on_sqlite(connection, rows)
+            return
+        template = self._sql.get_template(connection.dialect)
+        render = partial(rendering.render_update, template, self._key_columns, self._parameters)
+        _defer(session, connection, [sql for part in _split(rows) for sql in render(part)])
+
+    def _run_on_sqlite(self, connection: Connection, rows: Sequence[tuple[Key, Row]]) -> None:
+        arguments = {}
+        for values in {values for _, values in rows}:
+            named = dict(zip(self._parameters, values, strict=True))
+            sql, arguments[values] = self._sql.sqlite.bind(named)
+        value_sets = [(*arguments[values], *key) for key, values in rows]
+        sqlite_statements.execute(connection, f"{sql} WHERE {self._sqlite_where}", value_sets)
+
+
+class BulkDelete:
+    """A DELETE of existing rows by primary key that reads and locks no other row."""
 
     def __init__(self, model: type[Model]) -> None:
         table = model.__table__
         self._table, self._columns = table.name, table.primary_key.columns.keys()
-        where = " AND ".join(f"`{name}` = ?" for name in self._columns)
-        self._sqlite = f"DELETE FROM {table.name} WHERE {where}"  # noqa: S608 - not user input
+        self._sqlite = f"DELETE FROM {table.name} WHERE {_match_key(self._columns)}"  # noqa: S608 - not user input
 
-    def defer(self, session: Session, keys: Sequence[tuple[Any, ...]]) -> None:
+    def defer(self, session: Session, keys: Sequence[Key]) -> None:
         """Delete rows with the session's next statement, or at once if the session cannot defer."""
         if not keys:
             return
@@ -214,8 +259,15 @@ class BulkDelete:
             sqlite_statements.execute(connection, self._sqlite, keys)
             return
         render = partial(rendering.render_delete, connection.dialect, self._table, self._columns)
-        starts = range(0, len(keys), MAX_DELETE_KEYS)
-        _defer(session, connection, [render(keys[i : i + MAX_DELETE_KEYS]) for i in starts])
+        _defer(session, connection, [render(part) for part in _split(keys)])
+
+
+def _match_key(columns: Sequence[str]) -> str:
+    return " AND ".join(f"`{name}` = ?" for name in columns)
+
+
+def _split(items: Sequence[T]) -> list[Sequence[T]]:
+    return [items[start : start + MAX_KEYS] for start in range(0, len(items), MAX_KEYS)]
 
 
 def _defer(session: Session, connection: Connection, statements: list[str]) -> None:

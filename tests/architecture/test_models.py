@@ -16,7 +16,16 @@ from tests.architecture.sources import SERVER, files, name, tree
 from tests.support.paths import ROOT
 
 MODELS = {mapper.class_.__name__: mapper for mapper in Model.registry.mappers}
-WRITERS = {"insert", "update", "delete", "insert_many", "prune_by_id", "BulkInsert", "BulkDelete"}
+WRITERS = {
+    "insert",
+    "update",
+    "delete",
+    "insert_many",
+    "prune_by_id",
+    "BulkInsert",
+    "BulkUpdate",
+    "BulkDelete",
+}
 WRITES_ANY_TABLE = (
     "restante/erasure/",
     "restante/operations/restore.py",

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.quick
 
 _TABLE = r"(?:\w+\.)*(?:InboxEvent|ScheduledEvent)(?:\.__table__)?"
 WRITE = re.compile(
-    rf"(?:update|insert)\w*\((?:session,\s*)?{_TABLE}\b|{_TABLE}\.(?:update|insert)\(|update_by_pk\(\)"
+    rf"(?:update|insert)\w*\((?:session,\s*)?{_TABLE}\b|{_TABLE}\.(?:update|insert)\("
     r"|(?:update|into) `?restante_(?:agent_inbox|scheduled_event)",
     re.IGNORECASE,
 )
@@ -30,7 +30,6 @@ OTHER_COLUMNS = {
     "restante/inbox/state/deliver_now.py": "the time of a scheduled event",
     "restante/inbox/leasing/settle.py": "the end of a renewed lease",
     "restante/inbox/publishing/supersede.py": "superseded",
-    "restante/inbox/events/rows.py": "none: it defines update_by_pk",
     "restante/inbox/state/awaited_events.py": "the options of a scheduled event",
     "restante/operations/restore.py": "generations and the ends of leases",
 }
@@ -68,7 +67,8 @@ def test_only_the_owners_write_the_state_of_events() -> None:
     [
         "update(InboxEvent).values(state=7)",
         "ScheduledEvent.__table__.update().values({ScheduledEvent.state: 7})",
-        "_MARK = rows.update_by_pk()\ndef f(): execute(_MARK, {'state': 7})",
+        "_MARK = update(InboxEvent)\ndef f(): execute(_MARK, {'state': 7})",
+        "BulkUpdate(InboxEvent, state=7)",
         "BulkInsert(InboxEvent, 'state')",
         "text('UPDATE restante_agent_inbox SET state = 7')",
     ],

@@ -27,8 +27,8 @@ from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import FINAL_STATES, RELEASE_LOOP, LockedEvent, State
 from restante.models.inbox import EventFailure
 from restante.storage.clock import format_timestamp
-from restante.storage.loading import insert_many
 from restante.storage.lookups import load_tenant_ids
+from restante.storage.statements import BulkInsert, BulkUpdate
 
 MAX_MESSAGE_LENGTH = 2_000
 MAX_CODE_LENGTH = 128
@@ -120,15 +120,17 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     """Save the last failures of locked or new events, and count those that enter quarantine."""
     if not failed:
         return
-    inserted, updated = [], []
+    saved = []
     event_ids = [item.event.event_id for item in failed if item.attempt]
-    known = set(session.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
+    found = session.execute(_FIND_FAILURES, {"events": event_ids}) if event_ids else ()
+    known = {row.event_id: row.superseded_by for row in found}
     recipient_ids = list({item.event.recipient_id for item in failed})
     tenant_ids = load_tenant_ids(session, recipient_ids)
     for event, failure, attempt, quarantine_reason, may_be_undone in failed:
         if may_be_undone and not quarantine_reason and event.event_id in known:
             continue
         values = {
+            "event_id": event.event_id,
             "tenant_id": tenant_ids[event.recipient_id],
             "recipient_id": event.recipient_id,
             "project_id": event.project_id,
@@ -136,17 +138,13 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
             "attempt": attempt,
             "quarantined_at": now if quarantine_reason else None,
             "quarantine_reason": quarantine_reason,
+            "superseded_by": known.get(event.event_id),
         }
-        if event.event_id in known:
-            updated.append(values | {"event": event.event_id})
-        else:
-            inserted.append(values | {"event_id": event.event_id})
+        saved.append(tuple(values[name] for name in _COLUMN_NAMES))
         if quarantine_reason:
             source = MetricSource(event.recipient_id, event.project_id, now)
             record_metric(session, EngineMetric.QUARANTINED, quarantine_reason, source=source)
-    insert_many(session, EventFailure, inserted)
-    if updated:
-        session.execute(_UPDATE_FAILURE, updated)
+    _SAVE.defer(session, saved)
 
 
 def save_late_failure(
@@ -187,8 +185,7 @@ def record_quarantined(
 
 def leave_quarantine(session: Session, event_ids: Iterable[bytes]) -> None:
     """Mark events as no longer quarantined, and keep their failure records."""
-    for event_id in event_ids:
-        session.execute(_UPDATE_FAILURE, {"event": event_id, "quarantined_at": None})
+    _LEAVE_QUARANTINE.defer(session, [((event_id,), ()) for event_id in event_ids])
 
 
 def delete_lapse_failure(session: Session, event_id: bytes, failed_at: datetime) -> None:
@@ -209,7 +206,9 @@ def delete_lapse_failure(session: Session, event_id: bytes, failed_at: datetime)
 
 def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) -> None:
     """Record the event that replaces a quarantined one."""
-    session.execute(_UPDATE_FAILURE, {"event": event_id, "superseded_by": replacement_id})
+    session.execute(
+        update(EventFailure).filter_by(event_id=event_id).values(superseded_by=replacement_id)
+    )
 
 
 def find_superseded_by(session: Session, event_id: bytes) -> bytes | None:
@@ -274,5 +273,7 @@ OVERALL_OUTCOME = case(
 
 _IS_LISTED = EventFailure.event_id.in_(bindparam("events", expanding=True))
 _LAST_FAILURES = select(*EventFailure.__table__.c[_FailureRow._fields]).where(_IS_LISTED)
-_FIND_FAILURES = select(EventFailure.event_id).where(_IS_LISTED)
-_UPDATE_FAILURE = update(EventFailure).where(EventFailure.event_id == bindparam("event"))
+_FIND_FAILURES = select(EventFailure.event_id, EventFailure.superseded_by).where(_IS_LISTED)
+_COLUMN_NAMES = EventFailure.__table__.c.keys()
+_SAVE = BulkInsert(EventFailure, *_COLUMN_NAMES, replace=True)
+_LEAVE_QUARANTINE = BulkUpdate(EventFailure, quarantined_at=None)

@@ -79,6 +79,9 @@ class Publication:
         expires = self.expires_at
         if self.expires_in_seconds is not None:
             expires = available + timedelta(seconds=self.expires_in_seconds)
+            if expires <= available:
+                problem = f"is {self.expires_in_seconds}, but must be at least one microsecond"
+                raise ValidationFailed.at(f"{pointer}/expires_in_seconds", problem)
         if expires is not None and expires <= available:
             raise ValidationFailed.at(
                 f"{pointer}/expires_at",
@@ -94,10 +97,9 @@ class Publication:
         are left out, so adding a field does not change the hashes that are already stored.
         """
         body = {
-            spec.name: _canonical(value)
-            for spec in fields(self)
-            if spec.name not in _UNHASHED_FIELDS
-            and (value := getattr(self, spec.name)) != spec.default
+            name: _canonical(value)
+            for name, default in _HASHED_DEFAULTS
+            if (value := getattr(self, name)) != default
         }
         return hashlib.sha256(orjson.dumps(body, option=orjson.OPT_SORT_KEYS)).digest()
 
@@ -173,11 +175,16 @@ class Publication:
 _UNHASHED_FIELDS = frozenset(
     {"recipients", "idempotency_key", "traceparent", "causation_id", "payload_type_checked"}
 )
+_HASHED_DEFAULTS = [
+    (f.name, f.default) for f in fields(Publication) if f.name not in _UNHASHED_FIELDS
+]
 
 
 def _canonical(value: object) -> object:
     """Return a JSON value that is the same for equal values, such as 5 and 5.0."""
     match value:
+        case str():
+            return value
         case bytes():
             return hashlib.sha256(value).hexdigest()
         case int() | float():

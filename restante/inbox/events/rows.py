@@ -14,7 +14,6 @@ from sqlalchemy import (
     ColumnElement,
     SQLColumnExpression,
     Table,
-    Update,
     bindparam,
     insert,
     literal,
@@ -82,19 +81,14 @@ def select_by_pk(*columns: Any) -> AnySelect:
     return select(*columns).with_hint(InboxEvent, _BY_PK, "mysql")
 
 
-def update_by_pk() -> Update:
-    """Update `agent_inbox` by primary key: recipient id and sequence number."""
-    return update(InboxEvent).with_hint(_BY_PK, dialect_name="mysql")
-
-
 def select_by_event_id(*columns: Any) -> AnySelect:
     """Select from `agent_inbox` by event id."""
     return select(*columns).with_hint(InboxEvent, _BY_EVENT_ID, "mysql")
 
 
-def primary_key(row: EventPosition) -> dict[str, Any]:
-    """Return a row's primary key as the parameters of `WHERE_PK`."""
-    return {"recipient": row.recipient_id, "number": row.sequence_number}
+def primary_key(row: EventPosition) -> tuple[bytes, int]:
+    """Return an event's primary key, which is the same in both `INBOX_TABLES`."""
+    return row.recipient_id, row.sequence_number
 
 
 def is_listed(table: Table) -> tuple[ColumnElement[bool], ...]:
@@ -114,10 +108,7 @@ def join_content(query: AnySelect) -> AnySelect:
 
 
 IS_LISTED = is_listed(InboxEvent.__table__)
-WHERE_PK = (
-    InboxEvent.recipient_id == bindparam("recipient"),
-    InboxEvent.sequence_number == bindparam("number"),
-)
+PRIMARY_KEY = (InboxEvent.recipient_id, InboxEvent.sequence_number)
 
 
 def replace_envelope(session: Session, event: EventPosition, envelope: bytes) -> None:

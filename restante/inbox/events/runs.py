@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events.rows import select_by_event_id
 from restante.models.inbox import EventRun, InboxEvent
-from restante.storage.loading import insert_many
+from restante.storage.statements import BulkInsert
 
 RunReport = Mapping[str, Any]
 """The `run` object of a settlement. The HTTP API defines its fields."""
@@ -49,7 +49,7 @@ def save_runs(session: Session, runs: Sequence[ClaimReport]) -> None:
         .where(InboxEvent.event_id.in_([run.event_id for run in runs]))
     )
     stored = {row.event_id: row for row in session.execute(query)}
-    inserted, updated = [], []
+    saved = []
     for event_id, generation, report in runs:
         row, since = stored[event_id], report.get("since_generation") or generation
         is_same_run = row.reporter == row.claim_ref or (row.claim_generation or 0) >= since
@@ -58,20 +58,10 @@ def save_runs(session: Session, runs: Sequence[ClaimReport]) -> None:
         earlier = {name: base.get(name, 0) for name in _TOTALS}
         kept = {name: old[name] for name in old.keys() - {"step", "skipped"}}
         totals = {name: earlier[name] + report[name] for name in _TOTALS if name in report}
-        values = {
-            "recipient_id": row.recipient_id,
-            "claim_ref": row.claim_ref,
-            "claim_generation": generation,
-            "report": orjson.dumps({**kept, **report, **totals}).decode(),
-            "earlier": orjson.dumps(earlier).decode(),
-        }
-        if row.report is None:
-            inserted.append(values | {"event_id": event_id})
-        else:
-            updated.append(values | {"event": event_id})
-    insert_many(session, EventRun, inserted)
-    if updated:
-        session.execute(update(EventRun).where(key == bindparam("event")), updated)
+        merged = orjson.dumps({**kept, **report, **totals}).decode()
+        earlier_text = orjson.dumps(earlier).decode()
+        saved.append((event_id, row.recipient_id, row.claim_ref, generation, merged, earlier_text))
+    _SAVE.defer(session, saved)
 
 
 def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[ClaimReport]:
@@ -87,3 +77,15 @@ def list_costs(session: Session, agent_id: bytes, limit: int = 500) -> list[floa
     query = select(EventRun.report).filter_by(recipient_id=agent_id)
     reports = session.scalars(query.order_by(EventRun.event_id.desc()).limit(limit))
     return [report["cost_usd"] for report in map(orjson.loads, reports) if "cost_usd" in report]
+
+
+_SAVE = BulkInsert(
+    EventRun,
+    "event_id",
+    "recipient_id",
+    "claim_ref",
+    "claim_generation",
+    "report",
+    "earlier",
+    replace=True,
+)

@@ -7,13 +7,13 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, case, delete, func, select
+from sqlalchemy import bindparam, case, func, select
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, new_id, parse_id
 from restante.models.inbox import EventFailure, EventHistory
 from restante.storage.clock import format_timestamp
-from restante.storage.statements import BulkInsert, CompiledStatement
+from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
 
 MAX_TIMELINE_ENTRIES = 50
 
@@ -57,17 +57,24 @@ class TimelineEntry(NamedTuple):
 def add_entries(session: Session, entries: Sequence[TimelineEntry], now: datetime) -> None:
     """Add entries to their events' timelines, and delete the oldest entries of full timelines."""
     _INSERT.defer(session, [(*entry, new_id(), now) for entry in entries])
-    if repeatable := {entry.event_id for entry in entries if entry.kind not in _NOT_TRIMMED}:
-        for (event_id,) in _OVERFULL.rows(session, {"events": sorted(repeatable)}):
-            _trim(session, event_id)
+    repeatable = sorted({entry.event_id for entry in entries if entry.kind not in _NOT_TRIMMED})
+    if repeatable and (overfull := _OVERFULL.rows(session, {"events": repeatable})):
+        _trim(session, [event_id for (event_id,) in overfull])
 
 
-def _trim(session: Session, event_id: bytes) -> None:
-    entry_id = EventHistory.entry_id
-    newest = select(entry_id).filter_by(event_id=event_id).order_by(entry_id.desc())
-    too_old = session.scalar(newest.offset(MAX_TIMELINE_ENTRIES).limit(1))
-    old = delete(EventHistory).filter_by(event_id=event_id).where(entry_id <= too_old)
-    session.execute(old.where(EventHistory.kind != TimelineKind.ASKED))
+def _trim(session: Session, event_ids: Sequence[bytes]) -> None:
+    """Delete all but the newest entries of these events. Their questions stay."""
+    entry = EventHistory
+    age = func.row_number().over(partition_by=entry.event_id, order_by=entry.entry_id.desc())
+    ranked = (
+        select(entry.event_id, entry.entry_id, entry.kind, age.label("age"))
+        .where(entry.event_id.in_(event_ids))
+        .subquery()
+    )
+    too_old = select(ranked.c.event_id, ranked.c.entry_id).where(
+        ranked.c.age > MAX_TIMELINE_ENTRIES, ranked.c.kind != TimelineKind.ASKED
+    )
+    _DELETE.defer(session, [tuple(row) for row in session.execute(too_old)])
 
 
 def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
@@ -134,6 +141,7 @@ MAY_HAVE_HAD_EFFECT = (
 # These repeat only together with other kinds, so claims and publishes need not count entries.
 _NOT_TRIMMED = (TimelineKind.CLAIMED, TimelineKind.CANCELLED, TimelineKind.QUARANTINED)
 _INSERT = BulkInsert(EventHistory, *TimelineEntry._fields, "entry_id", "at")
+_DELETE = BulkDelete(EventHistory)
 _OVERFULL = CompiledStatement(
     select(EventHistory.event_id)
     .where(EventHistory.event_id.in_(bindparam("events", expanding=True)))

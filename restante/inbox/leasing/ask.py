@@ -63,7 +63,8 @@ def ask_and_wait(
         saved_questions.save_question(session, event.row, question.payload)
         write_batches(session, [batch], lock_inboxes(session, [question.recipient_id]))
         if question.quarantined:  # It has too many hops.
-            transitions.end_wait(session, question.event_id, question.envelope, State.QUARANTINED)
+            answer = saved_questions.Answer(question.envelope, State.QUARANTINED)
+            transitions.end_waits(session, {question.event_id: answer})
     return result
 
 

@@ -8,7 +8,7 @@ order (ordering keys, then events in ascending order) and reads the clock afterw
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -68,6 +68,16 @@ def get_own_event(
     if not _own([event.row], {event_id: agent}):
         raise NotFound
     return event
+
+
+def load_own_events(
+    session: Session, agent: Principal, event_ids: Sequence[bytes]
+) -> dict[bytes, lookup.StoredRow]:
+    """Return those of the events that `get_own_event` would find, by id."""
+    found = [
+        event.row for event in lookup.load_events(session, event_ids, lookup.StoredRow).values()
+    ]
+    return {row.event_id: row for row in _own(found, dict.fromkeys(event_ids, agent))}
 
 
 def _own(

@@ -6,12 +6,12 @@ together. Each settlement succeeds or fails independently, and one that fails ch
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple, Required, TypedDict
 
-from sqlalchemy import bindparam, update
+from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante import lifecycle
@@ -47,7 +47,7 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante.storage.group_commit import Postponed, RunSeparately
-from restante.storage.statements import CompiledStatement
+from restante.storage.statements import BulkUpdate
 from restante.storage.transaction import RetryTransaction, may_wait, retry_count
 
 
@@ -241,17 +241,20 @@ def _settle_batch(
 ) -> Settled:
     """Check each settlement against the fence, then renew its lease or decide on its change."""
     agent, now, settled = batch.agent, locked.now, Settled([], [])
-    runs = []
+    other_ids = [item.event_id for item in batch.settlements if item.event_id not in locked.rows]
+    elsewhere = fence.load_own_events(session, agent, other_ids) if other_ids else {}
+    runs, renewals = [], []
     for settlement in batch.settlements:
         row = locked.rows.get(settlement.event_id)
         if row is None or lifecycle.check_fence(row, settlement.claim_generation, now):
-            outcome = _refuse(session, agent, settlement, locked, replay=replay)
+            outcome = _refuse(session, settlement, locked, elsewhere, replay=replay)
             settled.outcomes.append(outcome)
             continue
         if error := _find_limit_error(session, settlement):
             outcome = error
         elif isinstance(settlement, Renew):
-            outcome = _renew(session, settlement, row, now)
+            renewals.append(_decide_renewal(session, settlement, row, now))
+            outcome = _describe_renewal(renewals[-1], now)
         else:
             change = not_null(_decide(session, agent, settlement, row, now))
             settled.changes.append(change)
@@ -259,6 +262,8 @@ def _settle_batch(
         settled.outcomes.append(outcome)
         if settlement.run is not None and not error:
             runs.append(ClaimReport(row.event_id, settlement.claim_generation, settlement.run))
+    if renewals:
+        _write_renewals(session, renewals)
     if runs:
         save_runs(session, runs)
     keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)
@@ -335,21 +340,20 @@ def _describe_ack(row: EventRow, completed_at: datetime | None) -> SettleResult:
 
 def _refuse(
     session: Session,
-    agent: Principal,
     settlement: Settlement,
     locked: LockedEvents,
+    elsewhere: Mapping[bytes, StoredRow],
     *,
     replay: bool,
 ) -> SettleOutcome:
-    """Answer a settlement that holds no lease. A repeated ack or ask gets its original result."""
+    """Answer a settlement that holds no lease. A repeated ack or ask gets its original result.
+
+    `elsewhere` has those of the batch's events that are archived or scheduled.
+    """
     event_id, generation = settlement.event_id, settlement.claim_generation
-    try:
-        row = (
-            locked.rows.get(event_id)
-            or fence.get_own_event(session, agent, event_id, StoredRow).row
-        )
-    except NotFound as error:
-        return error
+    row = locked.rows.get(event_id) or elsewhere.get(event_id)
+    if row is None:
+        return NotFound()
     if replay and isinstance(settlement, Ack) and _was_acked_by(row, generation):
         return _describe_ack(row, row.finished_at)
     may_have_asked = replay and isinstance(settlement, Release) and settlement.ask
@@ -357,7 +361,7 @@ def _refuse(
         return _describe_ask(row, question_id)
     if event_id in locked.rows:
         reason = not_null(lifecycle.check_fence(row, generation, locked.now))
-    else:  # The event is archived or scheduled.
+    else:
         state = lifecycle.effective_state(row, locked.now)
         reason = lifecycle.STALE_REASONS.get(state, StaleReason.NEVER_CLAIMED)
     record_metric_now(session, EngineMetric.STALE_SETTLE, type(settlement).__name__.lower(), reason)
@@ -396,19 +400,34 @@ def result_size_error(
     )
 
 
-def _renew(session: Session, settlement: Renew, row: LockedEvent, now: datetime) -> SettleResult:
-    """Set the lease to end `lease_seconds` from now, and save the progress.
+class _Renewal(NamedTuple):
+    row: LockedEvent
+    lease_end: datetime
+    progress: bytes | None
+
+
+def _decide_renewal(
+    session: Session, settlement: Renew, row: LockedEvent, now: datetime
+) -> _Renewal:
+    """Let the lease end `lease_seconds` from now.
 
     This can also shorten the lease. A claim lasts at most `MAX_CLAIM_SECONDS` in total.
     """
     lease_seconds = settlement.lease_seconds or context(session).limits.lease_seconds
     latest_end = not_null(row.claimed_at) + timedelta(seconds=MAX_CLAIM_SECONDS)
     lease_end = min(now + timedelta(seconds=lease_seconds), latest_end)
-    where = {"recipient": row.recipient_id, "numbers": [row.sequence_number]}
-    _RENEW.defer(session, where | {"lease_end": lease_end})
-    indexes.move_entries(session, [(row, row.state, lease_end)])
-    if settlement.progress is not None:
-        _SAVE_PROGRESS.defer(session, where | {"progress": settlement.progress})
+    return _Renewal(row, lease_end, settlement.progress)
+
+
+def _write_renewals(session: Session, renewals: Sequence[_Renewal]) -> None:
+    _RENEW.defer(session, [(rows.primary_key(r.row), (r.lease_end,)) for r in renewals])
+    indexes.move_entries(session, [(r.row, r.row.state, r.lease_end) for r in renewals])
+    reported = [renewal for renewal in renewals if renewal.progress is not None]
+    _SAVE_PROGRESS.defer(session, [(rows.primary_key(r.row), (r.progress,)) for r in reported])
+
+
+def _describe_renewal(renewal: _Renewal, now: datetime) -> SettleResult:
+    row, lease_end = renewal.row, renewal.lease_end
     return {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
         "status": Status.CLAIMED,
@@ -441,13 +460,5 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
 
 
-_RENEW = CompiledStatement(
-    rows.update_by_pk()
-    .where(*rows.IS_LISTED)
-    .values(claim_expires_at=bindparam("lease_end"), due_at=bindparam("lease_end"))
-)
-_SAVE_PROGRESS = CompiledStatement(
-    update(EventContent)
-    .where(*rows.is_listed(EventContent.__table__))
-    .values(progress=bindparam("progress"))
-)
+_RENEW = BulkUpdate(InboxEvent, "claim_expires_at", due_at=bindparam("claim_expires_at"))
+_SAVE_PROGRESS = BulkUpdate(EventContent, "progress")

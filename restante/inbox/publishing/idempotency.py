@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
@@ -25,7 +25,7 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound, ValidationFailed
+from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, ValidationFailed
 from restante.inbox.events import lookup
 from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import (
@@ -38,6 +38,7 @@ from restante.lifecycle import State
 from restante.models.inbox import IdempotencyKey, PublicationKey
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
+from restante.storage.key_list import select_by_keys
 from restante.storage.loading import change_rows
 from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, may_wait, retry_count
@@ -57,8 +58,15 @@ class PublicationKeyRow(NamedTuple):
     expires_at: datetime
 
 
-Duplicates = Mapping[tuple[bytes, bytes], PublicationKeyRow]
-"""The keys of earlier publications, by recipient id and key hash."""
+class Duplicate(NamedTuple):
+    """An earlier publication's `body_hash`, and its event with the current state."""
+
+    body_hash: bytes
+    event: Published
+
+
+Duplicates = Mapping[tuple[bytes, bytes], Duplicate]
+"""Earlier publications, by recipient id and key hash."""
 
 
 def load_duplicates(
@@ -81,16 +89,20 @@ def load_duplicates(
                     "is used twice for the same recipient. Give each publication its own key.",
                 )
             hashes[recipient_id].add(key_hash)
-    if not hashes:
+    wanted = [(producer.id, to, key_hash) for to in hashes for key_hash in hashes[to]]
+    if not (found := _FIND_PUBLICATION_KEYS.rows_for_keys(session, wanted)):
         return {}
-    wanted = [{"producer": producer.id, "to": to, "hashes": sorted(hashes[to])} for to in hashes]
-    found = _FIND_PUBLICATION_KEYS.rows_merged(session, wanted)
-    return {(row.recipient_id, row.key_hash): row for row in found}
+    events = lookup.load_events(session, [row.event_id for row in found], StoredRow)
+    duplicates = {}
+    for row in found:
+        event = Published(row.event_id, row.recipient_id, State.CLAIMABLE, existing=True)
+        if stored := events.get(row.event_id):  # A key can outlive a short archive period.
+            event.state, event.sequence_number = stored.state, stored.sequence_number
+        duplicates[row.recipient_id, row.key_hash] = Duplicate(row.body_hash, event)
+    return duplicates
 
 
-def load_existing(
-    session: Session, duplicates: Duplicates, publication: Publication
-) -> dict[bytes, Published]:
+def match_duplicates(duplicates: Duplicates, publication: Publication) -> dict[bytes, Published]:
     """Return the events that an earlier attempt of a publication created, by recipient id.
 
     Raises:
@@ -101,18 +113,14 @@ def load_existing(
     key_hash, body_hash = hash_key(publication.idempotency_key), publication.body_hash()
     existing = {}
     for recipient_id in publication.recipients:
-        if (row := duplicates.get((recipient_id, key_hash))) is None:
+        if (earlier := duplicates.get((recipient_id, key_hash))) is None:
             continue
-        event = Published(row.event_id, recipient_id, State.CLAIMABLE, existing=True)
-        if row.body_hash != body_hash:
+        if earlier.body_hash != body_hash:
             raise IdempotencyKeyReused(
-                f"This idempotency_key was already used for {event.public_id}, "
+                f"This idempotency_key was already used for {earlier.event.public_id}, "
                 "which has different content. Use a new key for a new event."
             )
-        with suppress(NotFound):  # A key can outlive a short archive period.
-            stored = lookup.get_event(session, row.event_id, StoredRow)
-            event.state, event.sequence_number = stored.state, stored.sequence_number
-        existing[recipient_id] = event
+        existing[recipient_id] = earlier.event
     return existing
 
 
@@ -367,9 +375,10 @@ _INSERT_REQUEST_KEYS = BulkInsert(
     IdempotencyKey, *StoredResultRow._fields, "created_at", "expires_at"
 )
 _FIND_PUBLICATION_KEYS = CompiledStatement(
-    select(*PublicationKey.__table__.c[PublicationKeyRow._fields])
-    .filter_by(producer_id=bindparam("producer"), recipient_id=bindparam("to"))
-    .where(PublicationKey.key_hash.in_(bindparam("hashes", expanding=True))),
+    select_by_keys(
+        (PublicationKey.producer_id, PublicationKey.recipient_id, PublicationKey.key_hash),
+        *PublicationKey.__table__.c[PublicationKeyRow._fields],
+    ),
     PublicationKeyRow,
 )
 _INSERT_PUBLICATION_KEYS = BulkInsert(PublicationKey, *PublicationKeyRow._fields)

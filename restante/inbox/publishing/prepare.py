@@ -111,7 +111,7 @@ def build_batch(
     event_ids = new_ids(sum(len(each.recipients) for each in publications))
     builder = _EventBuilder(session, producer, parents, batch, iter(event_ids))
     for index, publication in enumerate(publications):
-        existing = idempotency.load_existing(session, duplicates, publication)
+        existing = idempotency.match_duplicates(duplicates, publication)
         if existing and len(existing) == len(publication.recipients):
             # Do not validate a retry: its times were valid originally, but may have passed by now.
             batch.published += existing.values()

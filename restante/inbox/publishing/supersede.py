@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import bindparam, delete, select
+from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import rows
@@ -35,9 +35,10 @@ from restante.lifecycle import (
 )
 from restante.models.inbox import InboxEvent, ScheduledEvent, SupersedeKey
 from restante.storage.clock import database_now
-from restante.storage.loading import change_rows, insert_many
+from restante.storage.key_list import select_by_keys
+from restante.storage.loading import change_rows
 from restante.storage.prune import retention_cutoff
-from restante.storage.statements import CompiledStatement
+from restante.storage.statements import BulkDelete, BulkInsert, BulkUpdate, CompiledStatement
 
 
 class _SupersedeKey(NamedTuple):
@@ -57,6 +58,10 @@ class _LinkRow(NamedTuple):
     key_hash: bytes | None
     supersedes: bytes
 
+    @property
+    def key(self) -> _SupersedeKey:
+        return _SupersedeKey(self.recipient_id, self.project_id, self.supersedes)
+
 
 def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> None:
     """Cancel the events that `newer` supersede, and record the keys of `newer` for later publishes.
@@ -71,19 +76,7 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
     """
     older = _lock_links(session, {_get_key(event) for event in newer if not event.quarantined})
     _supersede(session, older, newer)
-    insert_many(
-        session,
-        SupersedeKey,
-        [
-            {
-                **_get_key(event)._asdict(),
-                "event_id": event.event_id,
-                "ordering_hash": event.key_hash,
-                "created_at": now,
-            }
-            for event in newer
-        ],
-    )
+    _INSERT_LINKS.defer(session, [(*_get_key(e), e.event_id, e.key_hash, now) for e in newer])
 
 
 def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> None:
@@ -134,8 +127,7 @@ def _lock_links(session: Session, keys: Collection[_SupersedeKey]) -> list[_Link
 
     Every read here takes a lock, so that it sees current rows and not an application's snapshot.
     """
-    found = _LOCK_LINKS.rows_for_each(session, ordering.group_by_key(keys))
-    return [link for links in found for link in links]
+    return _LOCK_LINKS.rows_for_keys(session, ordering.in_lock_order(keys))
 
 
 def _supersede(session: Session, links: Sequence[_LinkRow], newer: Sequence[NewEvent]) -> None:
@@ -150,20 +142,25 @@ def _supersede(session: Session, links: Sequence[_LinkRow], newer: Sequence[NewE
     facts = {_get_key(event): EventOptions.load(event.options).facts for event in newer}
     for link in links:
         older = events.get(link.event_id)
-        key = _SupersedeKey(link.recipient_id, link.project_id, link.supersedes)
-        if older and _is_repeated(older, facts.get(key)) and _has_progress(session, older, now):
+        if (
+            older
+            and _is_repeated(older, facts.get(link.key))
+            and _has_progress(session, older, now)
+        ):
             del events[link.event_id]
             event_ids.remove(link.event_id)
     locked = locks.LockedEvents(events, keys, now)
     transitions.apply_trigger(session, locked, Trigger.SUPERSEDE, note=SUPERSEDED)
-    for row in events.values():
-        if effective_state(row, locked.now) in (State.CLAIMED, State.QUARANTINED):
-            if not row.superseded:
-                session.execute(_MARK, rows.primary_key(row))
-            event_ids.remove(row.event_id)  # After a redrive, it can be superseded again.
-    for link in links:
-        if link.event_id in event_ids:
-            _DELETE_LINK.defer(session, link._asdict())
+    remaining = [
+        row
+        for row in events.values()
+        if effective_state(row, now) in (State.CLAIMED, State.QUARANTINED)
+    ]
+    _MARK.defer(session, [(rows.primary_key(row), ()) for row in remaining if not row.superseded])
+    # After a redrive, they can be superseded again.
+    event_ids -= {row.event_id for row in remaining}
+    ended = [link for link in links if link.event_id in event_ids]
+    _DELETE_LINKS.defer(session, [(*link.key, link.event_id) for link in ended])
 
 
 def _is_repeated(older: LockedEvent, new_facts: str | None) -> bool:
@@ -191,24 +188,18 @@ def _has_progress(session: Session, event: LockedEvent, now: datetime) -> bool:
 
 
 _LOCK_LINKS = CompiledStatement(
-    select(SupersedeKey.recipient_id, SupersedeKey.project_id, SupersedeKey.event_id)
-    .add_columns(SupersedeKey.ordering_hash.label("key_hash"))
-    .add_columns(SupersedeKey.key_hash.label("supersedes"))
-    # For a small table the optimiser may choose a plan that locks the rows of other inboxes.
-    .with_hint(SupersedeKey, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(SupersedeKey.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .where(
-        SupersedeKey.project_id == bindparam("project"), SupersedeKey.key_hash == bindparam("key")
-    )
-    .with_for_update(),
+    select_by_keys(
+        (SupersedeKey.recipient_id, SupersedeKey.project_id, SupersedeKey.key_hash),
+        SupersedeKey.recipient_id,
+        SupersedeKey.project_id,
+        SupersedeKey.event_id,
+        SupersedeKey.ordering_hash.label("key_hash"),
+        SupersedeKey.key_hash.label("supersedes"),
+    ).with_for_update(),
     _LinkRow,
 )
-_DELETE_LINK = CompiledStatement(
-    delete(SupersedeKey).where(
-        SupersedeKey.recipient_id == bindparam("recipient_id"),
-        SupersedeKey.project_id == bindparam("project_id"),
-        SupersedeKey.key_hash == bindparam("supersedes"),
-        SupersedeKey.event_id == bindparam("event_id"),
-    )
+_INSERT_LINKS = BulkInsert(
+    SupersedeKey, *_SupersedeKey._fields, "event_id", "ordering_hash", "created_at"
 )
-_MARK = rows.update_by_pk().where(*rows.WHERE_PK).values(superseded=True)
+_DELETE_LINKS = BulkDelete(SupersedeKey)
+_MARK = BulkUpdate(InboxEvent, superseded=True)

@@ -6,12 +6,11 @@ never misses an event. Lock order: inbox rows, then ordering-key rows, each in a
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
@@ -21,7 +20,7 @@ from restante.inbox.state import ordering
 from restante.lifecycle import State
 from restante.models.inbox import EventContent, EventCopy, Inbox, InboxEvent
 from restante.notifications.notify import NO_PROJECT, notify
-from restante.storage.statements import BulkInsert, CompiledStatement
+from restante.storage.statements import BulkInsert, BulkUpdate, CompiledStatement
 from restante.storage.transaction import InboxLocked, holds_permit, may_wait
 
 
@@ -174,13 +173,8 @@ def _join_key(row: _NewRow, key: ordering.LockedKey) -> _NewRow:
 def _advance_heads(
     session: Session, heads: Mapping[bytes, int], new_heads: Mapping[bytes, int], now: datetime
 ) -> None:
-    """Update the heads, with one statement for all inboxes that advance by the same amount."""
-    by_step: dict[int, list[bytes]] = defaultdict(list)
-    for recipient_id, new_head in new_heads.items():
-        by_step[new_head - heads[recipient_id]].append(recipient_id)
-    for step, recipient_ids in by_step.items():
-        if step:
-            _ADVANCE.defer(session, {"recipients": sorted(recipient_ids), "step": step, "now": now})
+    steps = {recipient_id: head - heads[recipient_id] for recipient_id, head in new_heads.items()}
+    _ADVANCE.defer(session, [((id_,), (now, step)) for id_, step in steps.items() if step])
 
 
 _INSERT_ROWS = BulkInsert(InboxEvent, *_NewRow._fields)
@@ -188,15 +182,12 @@ _INSERT_CONTENT = BulkInsert(
     EventContent, "recipient_id", "sequence_number", "envelope", "options", "payload"
 )
 _INSERT_COPIES = BulkInsert(EventCopy, "event_id", "original_id")
-_ADVANCE = CompiledStatement(
-    update(Inbox)
-    .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
-    .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .values(
-        head=Inbox.head + bindparam("step"),
-        unsettled_bound=Inbox.unsettled_bound + bindparam("step"),
-        changed_at=bindparam("now"),
-    )
+_ADVANCE = BulkUpdate(
+    Inbox,
+    "changed_at",
+    inputs=["step"],
+    head=Inbox.head + bindparam("step"),
+    unsettled_bound=Inbox.unsettled_bound + bindparam("step"),
 )
 _SELECT_INBOXES = (
     select(*(Inbox.__table__.c[name] for name in LockedInboxRow._fields))

@@ -72,7 +72,7 @@ def withdraw(session: Session, event_id: bytes, *, actor: str, reason: str) -> s
     row = locked.rows.get(event_id) or lookup.get_event(session, event_id, StoredRow).row
     if (state := lifecycle.effective_state(row, locked.now)) is not State.CLAIMED:
         raise EventFinal.with_status(STATUS_BY_STATE[state])
-    transitions.request_cancel(session, row, locked.now, note=reason, actor=actor)
+    transitions.request_cancel(session, [row], locked.now, note=reason, actor=actor)
     return CANCEL_REQUESTED
 
 

@@ -32,7 +32,6 @@ from sqlalchemy import (
     ColumnElement,
     Executable,
     Select,
-    SQLColumnExpression,
     bindparam,
     case,
     func,
@@ -53,7 +52,7 @@ from restante.models.accounts import Client, Project
 from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent
 from restante.models.stats import ALL_PROJECTS_ID
 from restante.storage.application import JoinedTransaction
-from restante.storage.statements import CompiledStatement
+from restante.storage.statements import BulkUpdate, CompiledStatement
 
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
@@ -236,19 +235,12 @@ class Capacity:
 
 def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
     """Raise the pending bounds of locked inboxes for events that become pending again."""
-    _add(session, Inbox.unsettled_bound, counts)
+    _ADD_PENDING.defer(session, [((id_,), (added,)) for id_, added in counts.items()])
 
 
 def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     """Add new scheduled events to the totals of locked inboxes."""
-    _add(session, Inbox.scheduled_total, counts)
-
-
-def _add(session: Session, counter: SQLColumnExpression[int], counts: Mapping[bytes, int]) -> None:
-    session.execute(
-        update(Inbox).where(_IS_INBOX).values({counter: counter + bindparam("added")}),
-        [{"owner": owner_id, "added": added} for owner_id, added in sorted(counts.items())],
-    )
+    _ADD_SCHEDULED.defer(session, [((id_,), (added,)) for id_, added in counts.items()])
 
 
 def _count(session: Session, backlog: Backlog, limit: int) -> int:
@@ -312,3 +304,9 @@ _TENANT_PENDING_AND_CLAIMED = select(
 _TOTALS = [func.sum(Inbox.__table__.c[name]).label(name) for name in TenantTotalsRow._fields]
 _TENANT_TOTALS = CompiledStatement(select(*_TOTALS).where(_IS_TENANT), TenantTotalsRow)
 _SET_BOUND = update(Inbox).where(_IS_INBOX).values(unsettled_bound=bindparam("bound"))
+_ADD_PENDING = BulkUpdate(
+    Inbox, inputs=["added"], unsettled_bound=Inbox.unsettled_bound + bindparam("added")
+)
+_ADD_SCHEDULED = BulkUpdate(
+    Inbox, inputs=["added"], scheduled_total=Inbox.scheduled_total + bindparam("added")
+)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from sqlalchemy import bindparam, null, select
 from sqlalchemy.orm import Session
@@ -20,9 +20,8 @@ from restante.lifecycle import LockedEvent, State
 from restante.models.inbox import InboxEvent, ScheduledEvent
 from restante.storage.application import JoinedTransaction
 from restante.storage.clock import database_now
+from restante.storage.key_list import select_by_keys
 from restante.storage.statements import CompiledStatement
-
-_MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.
 
 
 class LockedEvents(NamedTuple):
@@ -100,17 +99,15 @@ def lock_rows(
     """
     if skip_locked:
         events = lock_without_waiting(session, events)
-    locked = _LOCK_ROWS.rows_for_each(session, _split_by_inbox(events))
-    return {row.event_id: row for result in locked for row in result}
+    return {row.event_id: row for row in _LOCK_ROWS.rows_for_keys(session, _sort_keys(events))}
 
 
 def lock_head(session: Session, key: ordering.LockedKey) -> LockedEvent | None:
     """Lock and return the head event of a locked ordering key, if it has one."""
     if key.head_sequence is None:
         return None
-    return _LOCK_ROWS.first(
-        session, {"recipient": key.recipient_id, "numbers": [key.head_sequence]}
-    )
+    found = _LOCK_ROWS.rows_for_keys(session, [(key.recipient_id, key.head_sequence)])
+    return found[0] if found else None
 
 
 def lock_without_waiting(session: Session, events: Sequence[LocationT]) -> list[LocationT]:
@@ -118,8 +115,7 @@ def lock_without_waiting(session: Session, events: Sequence[LocationT]) -> list[
 
     Their content is not locked, so a waiting request does not make this skip an event.
     """
-    results = _LOCK_OR_SKIP.rows_for_each(session, _split_by_inbox(events))
-    free = {event_id for result in results for (event_id,) in result}
+    free = {event_id for (event_id,) in _LOCK_OR_SKIP.rows_for_keys(session, _sort_keys(events))}
     return [event for event in events if event.event_id in free]
 
 
@@ -134,29 +130,18 @@ def lock_scheduled(session: Session, event_ids: Collection[bytes]) -> dict[bytes
     return {row.event_id: row for row in locked}
 
 
-def _split_by_inbox(events: Iterable[rows.EventPosition]) -> list[dict[str, Any]]:
-    """Return the parameters of `rows.IS_LISTED` that cover these events, in ascending order."""
-    numbers: dict[bytes, list[int]] = {}
-    for recipient_id, number in sorted((e.recipient_id, e.sequence_number) for e in events):
-        numbers.setdefault(recipient_id, []).append(number)
-    return [
-        {"recipient": recipient_id, "numbers": listed[start : start + _MAX_LISTED]}
-        for recipient_id, listed in numbers.items()
-        for start in range(0, len(listed), _MAX_LISTED)
-    ]
+def _sort_keys(events: Iterable[rows.EventPosition]) -> list[tuple[bytes, int]]:
+    return sorted(set(map(rows.primary_key, events)))
 
 
 _COLUMNS = rows.columns_of(LockedEvent, *rows.INBOX_TABLES)
 _HAS_ID = InboxEvent.event_id.in_(bindparam("events", expanding=True))
 _LOCATE = rows.select_by_event_id(*LOCATION_COLUMNS).where(_HAS_ID)
 _LOCK_OR_SKIP = CompiledStatement(
-    rows.select_by_pk(InboxEvent.event_id).where(*rows.IS_LISTED).with_for_update(skip_locked=True)
+    select_by_keys(rows.PRIMARY_KEY, InboxEvent.event_id).with_for_update(skip_locked=True)
 )
 _LOCK_ROWS = CompiledStatement(
-    rows.join_content(rows.select_by_pk(*_COLUMNS))
-    .where(*rows.IS_LISTED)
-    .order_by(InboxEvent.sequence_number)
-    .with_for_update(),
+    rows.join_content(select_by_keys(rows.PRIMARY_KEY, *_COLUMNS)).with_for_update(),
     LockedEvent,
 )
 _LOCK_BY_ID = CompiledStatement(

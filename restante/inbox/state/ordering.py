@@ -16,23 +16,24 @@ A key's row stays as long as its inbox can receive events, so its positions and 
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
-from functools import cache
-from typing import Any, NamedTuple, Protocol
+from operator import attrgetter, itemgetter
+from typing import NamedTuple, Protocol
 
-from sqlalchemy import Subquery, bindparam, select, union_all, update
+from sqlalchemy import Subquery, bindparam, select, union_all
 from sqlalchemy.dialects import mysql
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
+from restante.inbox.events.rows import select_by_pk
 from restante.lifecycle import EventRow, State
 from restante.models.accounts import Project
 from restante.models.inbox import BlockedEvent, Inbox, InboxEvent, OrderingKey, QueueEntry
-from restante.models.types import not_null
+from restante.models.types import AnySelect, not_null
 from restante.storage.application import JoinedTransaction
+from restante.storage.key_list import build_key_table, has_listed_key, select_by_keys
 from restante.storage.numbering import Numbering
 from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.transaction import InboxLocked, holds_permit
@@ -54,6 +55,7 @@ class BlockedEventRow(NamedTuple):
     recipient_id: bytes
     sequence_number: int
     project_id: bytes
+    key_hash: bytes
     rank: int
     state: int
     due_at: datetime | None
@@ -133,15 +135,9 @@ def key_ids(events: Iterable[KeyedRow]) -> set[OrderingKeyId]:
     return {key_id(event) for event in events if event.key_hash is not None}
 
 
-def group_by_key(ids: Collection[OrderingKeyId]) -> list[dict[str, Any]]:
-    """Return the parameters `project`, `key` and `recipients` for each key hash, in lock order."""
-    recipients: dict[tuple[bytes, bytes], list[bytes]] = defaultdict(list)
-    for recipient_id, project_id, key_hash in sorted(ids):
-        recipients[project_id, key_hash].append(recipient_id)
-    return [
-        {"recipients": recipient_ids, "project": project_id, "key": key_hash}
-        for (project_id, key_hash), recipient_ids in sorted(recipients.items())
-    ]
+def in_lock_order(ids: Iterable[OrderingKeyId]) -> list[OrderingKeyId]:
+    """Sort keys as every transaction locks them: by project, then hash, then recipient."""
+    return sorted(ids, key=itemgetter(1, 2, 0))
 
 
 def lock_keys(
@@ -161,16 +157,14 @@ def lock_keys(
         if busy := set(ids) - free.keys():
             raise InboxLocked(min(busy)[0])
         return free
-    # One statement per key, in one round trip. With several keys in one statement, the database
-    # may scan a small table and wait for other rows.
-    results = _lock_statement(skip_locked=skip_locked).rows_for_each(session, group_by_key(ids))
-    return {key.id: key for keys in results for key in keys}
+    statement = _LOCK_OR_SKIP if skip_locked else _LOCK
+    return {key.id: key for key in statement.rows_for_keys(session, in_lock_order(ids))}
 
 
 def lock_or_create_keys(
     session: Session, ids: Collection[OrderingKeyId]
 ) -> dict[OrderingKeyId, LockedKey]:
-    """Lock these keys, and create those that are missing.
+    """Lock these keys, and create those that are missing. Store them with `save_keys`.
 
     The caller must hold the locks of the inbox rows, so that no other transaction creates the same
     keys. After a restore, a new key's counters start above the skipped numbers, because the key may
@@ -182,40 +176,25 @@ def lock_or_create_keys(
         session.execute(upsert.on_duplicate_key_update(fence=OrderingKey.fence))
     keys = lock_keys(session, ids, has_inboxes=True)
     if missing := set(ids) - keys.keys():
-        new = _build_keys(session, missing)
-        _INSERT_KEYS.defer(
-            session, [(*k.id, k.fence, k.ordering_sequence, k.completed_sequence) for k in new]
-        )
-        keys |= {key.id: key for key in new}
+        keys |= {key.id: key for key in _build_keys(session, missing)}
     return keys
 
 
 def _build_keys(session: Session, ids: Collection[OrderingKeyId]) -> list[LockedKey]:
     """Return new keys, in the order in which `lock_keys` locks them."""
-    keys = [LockedKey(*id_) for id_ in ids]
-    rows = _KEY_STARTS.rows(session, {"recipients": list({key.recipient_id for key in keys})})
-    inboxes = {row.recipient_id: row for row in rows}
+    keys = [LockedKey(*id_) for id_ in in_lock_order(ids)]
+    inboxes = _KEY_STARTS.rows(session, {"recipients": list({key.recipient_id for key in keys})})
+    fences = {row.recipient_id: max(row.oldest_cursor, row.fence_floor) for row in inboxes}
+    skipped = {row.recipient_id: Numbering(row.head, row.skips).count_skipped() for row in inboxes}
     for key in keys:
-        row = inboxes[key.recipient_id]
-        key.fence = max(row.oldest_cursor, row.fence_floor)
-        key.ordering_sequence = Numbering(row.head, row.skips).count_skipped()
-        key.completed_sequence = key.ordering_sequence
-    return sorted(keys, key=lambda key: (key.project_id, key.key_hash, key.recipient_id))
+        key.fence = fences[key.recipient_id]
+        key.ordering_sequence = key.completed_sequence = skipped[key.recipient_id]
+    return keys
 
 
 def save_keys(session: Session, keys: Iterable[LockedKey]) -> None:
-    """Save the changes to locked keys."""
-    values = [
-        {
-            **_identify(key),
-            "head": key.head_sequence,
-            "new_fence": key.fence,
-            "ordering": key.ordering_sequence,
-            "completed": key.completed_sequence,
-        }
-        for key in keys
-    ]
-    _SAVE.defer_merged(session, values)
+    """Save new keys, and the changes to locked ones."""
+    _SAVE.defer(session, list(map(attrgetter(*_KEY_FIELDS), keys)))
 
 
 def block_events(session: Session, events: Iterable[OrderedEvent]) -> None:
@@ -234,7 +213,7 @@ def advance_keys(
     completed: Sequence[EventRow],
 ) -> list[NewHead]:
     """Remove ended events from their keys, add redriven ones, and return the events to promote."""
-    vacated, unblocked = [], []
+    vacated, unblocked, blocked = [], [], []
     for event in completed:
         key = keys[key_id(event)]
         key.completed_sequence = max(key.completed_sequence, not_null(event.ordering_sequence))
@@ -253,17 +232,18 @@ def advance_keys(
             heads.append(_make_head(key, event))
             vacated.append(key)
         else:
-            block_events(session, [event])
+            blocked.append(event)
+    block_events(session, blocked)
     save_keys(session, [keys[id_] for id_ in sorted(key_ids([*vacated, *completed]))])
     return heads
 
 
 def _take_successors(session: Session, keys: Sequence[LockedKey]) -> list[NewHead]:
     """Make the first blocked event of each key its head, if it has one."""
-    results = _NEXT_BLOCKED.rows_for_each(session, [_identify(key) for key in keys])
-    first = [(key, row) for key, rows in zip(keys, results, strict=True) for row in rows]
-    _DELETE_BLOCKED.defer(session, [(*key.id, row.ordering_sequence) for key, row in first])
-    return [_make_head(key, row) for key, row in first]
+    keys_by_id = {key.id: key for key in keys}
+    first = _FIRST_BLOCKED.rows_for_keys(session, list(keys_by_id))
+    _DELETE_BLOCKED.defer(session, [(*key_id(row), row.ordering_sequence) for row in first])
+    return [_make_head(keys_by_id[key_id(row)], row) for row in first]
 
 
 def _make_head(key: LockedKey, row: BlockedEventRow | EventRow) -> NewHead:
@@ -313,47 +293,45 @@ def select_open_positions(
     ).subquery()
 
 
-def _identify(key: LockedKey) -> dict[str, Any]:
-    """Return the parameters for `_IS_KEY`."""
-    return {"recipient": key.recipient_id, "project": key.project_id, "key": key.key_hash}
+def _select_first_blocked() -> AnySelect:
+    """Select the first blocked event of each listed key, however many wait behind it.
 
-
-@cache
-def _lock_statement(*, skip_locked: bool) -> CompiledStatement[LockedKey]:
-    return CompiledStatement(
-        select(*(OrderingKey.__table__.c[column.name] for column in fields(LockedKey)))
-        .with_hint(OrderingKey, "FORCE INDEX (PRIMARY)", "mysql")
-        .where(
-            OrderingKey.recipient_id.in_(bindparam("recipients", expanding=True)),
-            OrderingKey.project_id == bindparam("project"),
-            OrderingKey.key_hash == bindparam("key"),
-        )
-        .with_for_update(skip_locked=skip_locked),
-        LockedKey,
+    The keys are already locked. A locking read sees current rows under REPEATABLE READ too.
+    """
+    key_columns = (BlockedEvent.recipient_id, BlockedEvent.project_id, BlockedEvent.key_hash)
+    listed = build_key_table(key_columns)
+    first_number = (
+        select(BlockedEvent.sequence_number)
+        .with_hint(BlockedEvent, "FORCE INDEX (PRIMARY)", "mysql")
+        .where(has_listed_key(key_columns, listed))
+        .order_by(*key_columns, BlockedEvent.ordering_sequence)
+        .limit(1)
+        .with_for_update()
+        .correlate(listed)
+        .scalar_subquery()
+    )
+    is_first = (InboxEvent.recipient_id == listed.c[0]) & (
+        InboxEvent.sequence_number == first_number
+    )
+    return (
+        select_by_pk(*InboxEvent.__table__.c[BlockedEventRow._fields])
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join_from(listed, InboxEvent, is_first)
+        .with_for_update()
     )
 
 
-_INSERT_KEYS = BulkInsert(
-    OrderingKey,
-    *(c.name for c in OrderingKey.__table__.c if not c.nullable),
+_KEY_FIELDS = tuple(field.name for field in fields(LockedKey))
+_SELECT_KEYS = select_by_keys(
+    (OrderingKey.recipient_id, OrderingKey.project_id, OrderingKey.key_hash),
+    *OrderingKey.__table__.c[_KEY_FIELDS],
 )
+_LOCK = CompiledStatement(_SELECT_KEYS.with_for_update(), LockedKey)
+_LOCK_OR_SKIP = CompiledStatement(_SELECT_KEYS.with_for_update(skip_locked=True), LockedKey)
+_SAVE = BulkInsert(OrderingKey, *_KEY_FIELDS, replace=True)
 _INSERT_BLOCKED = BulkInsert(BlockedEvent, *BlockedEvent.__table__.c.keys())
 _DELETE_BLOCKED = BulkDelete(BlockedEvent)
-_NEXT_BLOCKED = CompiledStatement(
-    indexes.select_events(
-        BlockedEvent.__table__, *(InboxEvent.__table__.c[name] for name in BlockedEventRow._fields)
-    )
-    .where(
-        BlockedEvent.recipient_id == bindparam("recipient"),
-        BlockedEvent.project_id == bindparam("project"),
-        BlockedEvent.key_hash == bindparam("key"),
-    )
-    .order_by(BlockedEvent.ordering_sequence)
-    .limit(1)
-    # The key is already locked. A locking read sees current rows under REPEATABLE READ too.
-    .with_for_update(),
-    BlockedEventRow,
-)
+_FIRST_BLOCKED = CompiledStatement(_select_first_blocked(), BlockedEventRow)
 _KEY_STARTS = CompiledStatement(
     select(*(Inbox.__table__.c[name] for name in KeyStartRow._fields))
     .with_hint(Inbox, "FORCE INDEX (PRIMARY)", "mysql")
@@ -361,19 +339,4 @@ _KEY_STARTS = CompiledStatement(
     # These rows are already locked. A locking read sees their current values under REPEATABLE READ.
     .with_for_update(skip_locked=True),
     KeyStartRow,
-)
-_IS_KEY = (
-    OrderingKey.recipient_id == bindparam("recipient"),
-    OrderingKey.project_id == bindparam("project"),
-    OrderingKey.key_hash == bindparam("key"),
-)
-_SAVE = CompiledStatement(
-    update(OrderingKey)
-    .where(*_IS_KEY)
-    .values(
-        head_sequence=bindparam("head"),
-        fence=bindparam("new_fence"),
-        ordering_sequence=bindparam("ordering"),
-        completed_sequence=bindparam("completed"),
-    )
 )

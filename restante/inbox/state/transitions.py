@@ -19,7 +19,7 @@ a quarantine that `is_reported_later` a second time if it lasts.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -38,6 +38,7 @@ from restante.inbox.events.retries import choose_delay
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.state import capacity, locks, ordering, reports, saved_questions
 from restante.inbox.state.locks import LockedEvents
+from restante.inbox.state.saved_questions import Answer
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import (
     ENDED_STATES,
@@ -52,8 +53,8 @@ from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.models.types import not_null
 from restante.notifications.notify import notify, record_change
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.mysql.rendering import as_range
-from restante.storage.statements import CompiledStatement
+from restante.storage.key_list import Key
+from restante.storage.statements import BulkUpdate, CompiledStatement
 from restante.storage.transaction import TransactionLocal, before_commit
 
 _FOR_FOLLOWERS: TransactionLocal[list[Change]] = TransactionLocal()
@@ -224,51 +225,46 @@ def release_keys(
 
 def return_attempt(session: Session, row: LockedEvent) -> None:
     """Give a locked event one attempt back, in any state."""
-    statement = rows.update_by_pk().where(*rows.WHERE_PK).values(attempts=row.attempts - 1)
-    session.execute(statement, rows.primary_key(row))
+    _SET_ATTEMPTS.defer(session, [(rows.primary_key(row), (row.attempts - 1,))])
 
 
 def request_cancel(
-    session: Session, row: EventRow, now: datetime, *, note: str, actor: str | None
+    session: Session, events: Sequence[EventRow], now: datetime, *, note: str, actor: str | None
 ) -> None:
-    """Ask the holder of a locked event's lease to stop. Only an ack then prevents the cancellation."""
-    statement = rows.update_by_pk().where(*rows.WHERE_PK).values(cancel_requested=True)
-    session.execute(statement, rows.primary_key(row))
-    entry = TimelineEntry(row.event_id, TimelineKind.CANCEL_REQUESTED, row.claim_generation)
-    timeline.add_entries(session, [entry._replace(reason=note, actor=actor)], now)
+    """Ask the holders of locked events to stop. Only an ack then prevents the cancellation."""
+    _REQUEST_CANCEL.defer(session, [(rows.primary_key(row), ()) for row in events])
+    kind = TimelineKind.CANCEL_REQUESTED
+    entries = [
+        TimelineEntry(row.event_id, kind, row.claim_generation, reason=note, actor=actor)
+        for row in events
+    ]
+    timeline.add_entries(session, entries, now)
 
 
-def end_wait(
-    session: Session,
-    question_id: bytes,
-    envelope: bytes,
-    state: State,
-    result: bytes | None = None,
-    answered_by: AnsweredBy | None = None,
-) -> None:
-    """Give a question's outcome to its asker, and make the asker claimable if it still waits.
+def end_waits(session: Session, answers: Mapping[bytes, Answer]) -> None:
+    """Give the outcomes of questions, by id, to their askers. Make those claimable that still wait.
 
     A question ends again after a quarantine. The new outcome then replaces the earlier one.
     """
-    asker, now = saved_questions.lock_asker(session, question_id, envelope), database_now(session)
-    if asker is None or asker.state in FINAL_STATES:
-        return
-    saved_questions.save_answer(session, asker, envelope, state, result, answered_by)
-    change = decide(asker, Trigger.ANSWER, now)
-    if change and change.trigger is Trigger.ANSWER:  # An expired asker is left to its timer.
-        change_states(session, [change], {}, now)
+    envelopes = {question_id: answer.envelope for question_id, answer in answers.items()}
+    locked, now = saved_questions.lock_askers(session, envelopes), database_now(session)
+    askers = [asker for asker in locked if asker.state not in FINAL_STATES]
+    saved_questions.save_answers(session, askers, answers)
+    decided = [decide(asker, Trigger.ANSWER, now) for asker in askers]
+    # An expired asker is left to its timer.
+    change_states(session, [c for c in decided if c and c.trigger is Trigger.ANSWER], {}, now)
 
 
 def reopen_waits(session: Session, redriven: LockedEvent) -> None:
     """After a redrive, make the event's asker wait again, and the event if its question is open."""
     askers = []
     if _has_asker(redriven):
-        askers.append(saved_questions.lock_asker(session, redriven.event_id, redriven.envelope))
+        askers += saved_questions.lock_askers(session, {redriven.event_id: redriven.envelope})
     if redriven.question_id is not None:
         questions = locks.lock_by_id(session, [redriven.question_id]).rows.values()
         if any(question.state not in ENDED_STATES for question in questions):
             askers += locks.lock_rows(session, [redriven]).values()
-    for asker in filter(None, askers):
+    for asker in askers:
         now = database_now(session)
         change = decide(asker, Trigger.REOPEN, now)
         if change and change.trigger is Trigger.REOPEN:  # An expired asker is left to its timer.
@@ -293,12 +289,15 @@ def inform_followers(session: Session) -> None:
     caller must not use any event or ordering key that it has read earlier.
     """
     while changes := _FOR_FOLLOWERS.pop(session):
-        for c in _in_state(changes, *ENDED_STATES):
-            row = not_null(c.row_with_content)
-            if lifecycle.awaits_answer(row):
-                _cancel_question(session, c)
-            if _has_asker(row) and not c.is_reported_later:
-                end_wait(session, row.event_id, row.envelope, c.state, c.result, c.answered_by)
+        ended = _in_state(changes, *ENDED_STATES)
+        _cancel_questions(session, [c for c in ended if lifecycle.awaits_answer(c.row)])
+        answers = {
+            row.event_id: Answer(row.envelope, c.state, c.result, c.answered_by)
+            for c in ended
+            if _has_asker(row := not_null(c.row_with_content)) and not c.is_reported_later
+        }
+        if answers:
+            end_waits(session, answers)
         for follower in context(session).followers:
             follower(session, changes)
 
@@ -307,15 +306,22 @@ def _has_asker(row: LockedEvent) -> bool:
     return EventOptions.load(row.options).has_asker
 
 
-def _cancel_question(session: Session, ended: Change) -> None:
-    """Cancel the question of an event that has ended while it waited."""
-    cause = _ASKER_ENDINGS.get(ended.trigger, "was cancelled")
-    note = f"The event that asked this question {cause}."
-    locked = locks.lock_by_id(session, [not_null(ended.row.question_id)])
-    apply_trigger(session, locked, Trigger.CANCEL, note=note)
-    for row in locked.rows.values():
-        if lifecycle.effective_state(row, locked.now) is State.CLAIMED:
-            request_cancel(session, row, locked.now, note=note, actor=None)
+def _cancel_questions(session: Session, ended: Sequence[Change]) -> None:
+    """Cancel the questions of events that have ended while they waited."""
+    ids_by_cause: dict[str, list[bytes]] = defaultdict(list)
+    for change in ended:
+        cause = _ASKER_ENDINGS.get(change.trigger, "was cancelled")
+        ids_by_cause[cause].append(not_null(change.row.question_id))
+    for cause, question_ids in ids_by_cause.items():
+        note = f"The event that asked this question {cause}."
+        locked = locks.lock_by_id(session, question_ids)
+        apply_trigger(session, locked, Trigger.CANCEL, note=note)
+        claimed = [
+            row
+            for row in locked.rows.values()
+            if lifecycle.effective_state(row, locked.now) is State.CLAIMED
+        ]
+        request_cancel(session, claimed, locked.now, note=note, actor=None)
 
 
 class _FinalColumns(NamedTuple):
@@ -349,7 +355,7 @@ def _write_rows(session: Session, changes: Sequence[Change], now: datetime) -> N
         changes = [change for change in changes if change.row.state != State.SCHEDULED]
     final = {state: _FinalColumns(state, now) for state in FINAL_STATES}
     values = [(c.row, c.lease or final.get(c.state) or _build_columns(c, now)) for c in changes]
-    _update_in_groups(session, values)
+    _update_events(session, values)
     indexes.move_entries(session, [(c.row, c.state, c.due_at) for c in changes])
 
 
@@ -389,16 +395,10 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     return columns
 
 
-class _Result(NamedTuple):
-    """The value that takes the place of a completed event's payload."""
-
-    result: bytes | None
-
-
 def _replace_payloads(session: Session, changes: Sequence[Change]) -> None:
     """Drop the payloads of completed events, and store their results."""
     completed = _in_state(changes, State.COMPLETED)
-    _update_in_groups(session, [(change.row, _Result(change.result)) for change in completed])
+    _SAVE_RESULT.defer(session, [(rows.primary_key(c.row), (c.result,)) for c in completed])
 
 
 class _HeadColumns(NamedTuple):
@@ -439,7 +439,7 @@ def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.Lo
     heads = ordering.advance_keys(
         session, keys, leaving=leaving, joining=joining, completed=completed
     )
-    _update_in_groups(
+    _update_events(
         session, [(row, _HeadColumns(State.CLAIMABLE, base, gap)) for row, base, gap in heads]
     )
     indexes.move_entries(session, [(row, State.CLAIMABLE, row.due_at) for row, *_ in heads])
@@ -454,7 +454,7 @@ def _return_to_keys(session: Session, changes: Sequence[Change], keys: ordering.
         if change.state in FINAL_STATES or key.head_sequence == number:
             continue
         if head := locks.lock_head(session, key):
-            _update_in_groups(session, [(head, _HeadColumns(State.WAITING, None))])
+            _update_events(session, [(head, _HeadColumns(State.WAITING, None))])
             indexes.move_entries(session, [(head, State.WAITING, head.due_at)])
             ordering.block_events(session, [head])
         key.head_sequence = number
@@ -626,26 +626,15 @@ def _in_state(changes: Iterable[Change], *states: State) -> list[Change]:
     return [change for change in changes if change.state in states]
 
 
-def _update_in_groups(
+def _update_events(
     session: Session, updates: Iterable[tuple[rows.EventPosition, NamedTuple]]
 ) -> None:
     """Write each event's new values, with one of `_UPDATES` for all values of the same type."""
-    numbers: dict[tuple[bytes, NamedTuple], list[int]] = defaultdict(list)
+    by_type: dict[type, list[tuple[Key, NamedTuple]]] = defaultdict(list)
     for row, values in updates:
-        numbers[row.recipient_id, values].append(row.sequence_number)
-    parameters: dict[type, list[dict[str, Any]]] = defaultdict(list)
-    for (recipient_id, values), listed in numbers.items():
-        where = {"recipient": recipient_id, "numbers": as_range(listed)}
-        parameters[type(values)].append(where | values._asdict())
-    for kind, value_sets in parameters.items():
-        _UPDATES[kind].defer_merged(session, value_sets)
-
-
-def _compile_update(values: type[NamedTuple], **fixed: Any) -> CompiledStatement[tuple[Any, ...]]:
-    columns = {
-        name: bindparam(name, type_=InboxEvent.__table__.c[name].type) for name in values._fields
-    }
-    return CompiledStatement(rows.update_by_pk().where(*rows.IS_LISTED).values(columns | fixed))
+        by_type[type(values)].append((rows.primary_key(row), values))
+    for kind, keyed_values in by_type.items():
+        _UPDATES[kind].defer(session, keyed_values)
 
 
 _CLAIM_ENDS = {
@@ -687,10 +676,11 @@ _TIMELINE_KINDS = {
 }
 _SUPERSEDED = (State.CANCELLED, lifecycle.SUPERSEDED)
 
-_NO_LEASE = {"claim_expires_at": None, "consumer": None}
-_UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {
-    NewLease: _compile_update(
-        NewLease,
+_NO_LEASE: dict[str, Any] = {"claim_expires_at": None, "consumer": None}
+_UPDATES: dict[type, BulkUpdate] = {
+    NewLease: BulkUpdate(
+        InboxEvent,
+        *NewLease._fields,
         state=State.CLAIMED.value,
         claim_generation=InboxEvent.claim_generation + 1,
         attempts=InboxEvent.attempts + 1,
@@ -699,15 +689,15 @@ _UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {
         not_before=None,
         claim_ended_by=ClaimEnd.NONE.value,
     ),
-    _FinalColumns: _compile_update(_FinalColumns, **_NO_LEASE, due_at=None, not_before=None),
-    _UnsettledColumns: _compile_update(_UnsettledColumns, **_NO_LEASE),
-    _HeadColumns: _compile_update(_HeadColumns),
-    _Result: CompiledStatement(
-        update(EventContent)
-        .where(*rows.is_listed(EventContent.__table__))
-        .values(payload=None, question=None, answer=None, result=bindparam("result"))
+    _FinalColumns: BulkUpdate(
+        InboxEvent, *_FinalColumns._fields, **_NO_LEASE, due_at=None, not_before=None
     ),
+    _UnsettledColumns: BulkUpdate(InboxEvent, *_UnsettledColumns._fields, **_NO_LEASE),
+    _HeadColumns: BulkUpdate(InboxEvent, *_HeadColumns._fields),
 }
+_SAVE_RESULT = BulkUpdate(EventContent, "result", payload=None, question=None, answer=None)
+_SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts")
+_REQUEST_CANCEL = BulkUpdate(InboxEvent, cancel_requested=True)
 _CANCEL_SCHEDULED = CompiledStatement(
     update(ScheduledEvent)
     .where(ScheduledEvent.event_id.in_(bindparam("events", expanding=True)))

@@ -5,17 +5,15 @@ from __future__ import annotations
 import math
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import cache
 from typing import Any
 
 from sqlalchemy import ClauseElement, Dialect
 
+from restante.storage.key_list import Key, KeyList
 from restante.storage.mysql.batch import MAX_QUERY_BYTES, Row, split_by_size
-
-MAX_MERGED = 50
-"""The sets of values in one merged statement. Its CASE costs time quadratic in this number."""
 
 MIN_SAVED_BYTES = 16_000
 """The saving above which a binary value that all rows share is sent once, as a variable.
@@ -33,25 +31,26 @@ def compile_template(core: ClauseElement, dialect: Dialect) -> str:
     text: str = compiled.string
     for name, bind in compiled.binds.items():
         if bind.expanding:
-            text = text.replace(f"IN (__[POSTCOMPILE_{name}])", f"%({name})s")
+            text = re.sub(rf"(IN )?\(__\[POSTCOMPILE_{name}\]\)", f"%({name})s", text)
         if not bind.required:  # The value is a constant in the statement.
             constant = literal(bind.effective_value).replace("%", "%%")
             text = text.replace(f"%({name})s", constant)
     return text
 
 
-def render_merged(template: str, value_sets: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Fill a template with many sets of values, in as few statements as possible."""
-    statements: list[str] = []
-    sets: list[dict[str, str]] = []
-    length = 0
-    for values in value_sets:
-        sets.append({name: literal(value) for name, value in values.items()})
-        length += sum(map(len, sets[-1].values()))
-        if len(sets) == MAX_MERGED or length > MAX_QUERY_BYTES:
-            statements.append(_merge(template, sets))
-            sets, length = [], 0
-    return [*statements, _merge(template, sets)] if sets else statements
+def fill_template(template: str, values: Mapping[str, Any]) -> str:
+    """Replace a template's parameters with their values."""
+    return template % {
+        name: _render_keys(value.keys) if type(value) is KeyList else literal(value)
+        for name, value in values.items()
+    }
+
+
+def render_merged(template: str, value_sets: Sequence[Mapping[str, Any]]) -> str:
+    """Repeat the final WHERE clause of a SELECT for each set of values, joined with OR."""
+    head, where = _split_at_where(template)
+    conditions = [fill_template(where, values) for values in value_sets]
+    return f"{fill_template(head, {})}WHERE {' OR '.join(conditions)}"
 
 
 @cache
@@ -62,18 +61,6 @@ def _split_at_where(template: str) -> tuple[str, str]:
     if not head or is_in_subquery or re.search(r"\b(SELECT|BY|LIMIT|FOR|LOCK)\b", where):
         raise ValueError(f"Merging needs a final WHERE clause without a subquery: {template}")
     return head, where
-
-
-def _merge(template: str, sets: Sequence[Mapping[str, str]]) -> str:
-    """Fill a template that ends with its WHERE clause with several sets of SQL literals."""
-    head, where = _split_at_where(template)
-    conditions = [where % texts for texts in sets]
-    merged = dict(sets[0])
-    for name, first in sets[0].items():
-        if f"%({name})s" in head and any(texts[name] != first for texts in sets):
-            cases = [f"WHEN {c} THEN {t[name]}" for c, t in zip(conditions, sets, strict=True)]
-            merged[name] = f"CASE {' '.join(cases)} END"
-    return f"{head % merged}WHERE {' OR '.join(conditions)}"
 
 
 def as_range(numbers: Sequence[int]) -> Sequence[int]:
@@ -103,12 +90,51 @@ def render_insert(prefix: str, rows: Sequence[Row]) -> list[str]:
     return [f"SET {assignments}", *statements, f"SET {resets}"]
 
 
-def render_delete(dialect: Any, table: str, columns: Sequence[str], keys: Sequence[Row]) -> str:
+def render_update(
+    template: str,
+    key_columns: Sequence[str],
+    parameters: Sequence[str],
+    rows: Sequence[tuple[Key, Row]],
+) -> list[str]:
+    """Return the statements that give each row its own values.
+
+    Args:
+        template: The UPDATE without its WHERE clause.
+        key_columns: The names of the primary key's columns.
+        parameters: The names of the template's parameters.
+        rows: Each row's primary key, and its values for the parameters.
+    """
+    keys_by_values: dict[Row, list[Key]] = defaultdict(list)
+    for key, values in rows:
+        keys_by_values[values].append(key)
+    size = sum([len(v) for values in keys_by_values for v in values if isinstance(v, bytes | str)])
+    if size > MAX_QUERY_BYTES and len(keys_by_values) > 1:
+        halves = rows[: len(rows) // 2], rows[len(rows) // 2 :]
+        return [
+            s for half in halves for s in render_update(template, key_columns, parameters, half)
+        ]
+    columns = [_render_column(column) for column in zip(*keys_by_values, strict=True)]
+    conditions = _tell_apart(key_columns, list(keys_by_values.values()))
+    texts = [each if isinstance(each, str) else _render_case(conditions, each) for each in columns]
+    update = template % dict(zip(parameters, texts, strict=True))
+    return [f"{update} WHERE {_match_keys(key_columns, [key for key, _ in rows])}"]
+
+
+def _tell_apart(columns: Sequence[str], groups: Sequence[Sequence[Key]]) -> list[str]:
+    """Return a condition for each group of keys. It leaves out a first column that all keys share."""
+    if len(groups) == 1:
+        return ["TRUE"]
+    start = 1 if len({key[0] for keys in groups for key in keys}) == 1 else 0
+    return [_match_keys(columns[start:], [key[start:] for key in keys]) for keys in groups]
+
+
+def _render_case(conditions: Sequence[str], values: Sequence[str]) -> str:
+    cases = [f"WHEN {when} THEN {value}" for when, value in zip(conditions, values, strict=True)]
+    return f"CASE {' '.join(cases)} END"
+
+
+def render_delete(dialect: Any, table: str, columns: Sequence[str], keys: Sequence[Key]) -> str:
     """Return a DELETE of the rows whose primary key, which has these columns, is in `keys`."""
-    numbers_by_prefix: dict[Row, list[int]] = defaultdict(list)
-    for key in keys:
-        numbers_by_prefix[key[:-1]].append(key[-1])
-    where = " OR ".join(_match_keys(columns, *group) for group in numbers_by_prefix.items())
     # Both servers prefer to scan a small table, even with FORCE INDEX, and the scan waits for
     # the rows of other transactions. These two forms make them use the key. With a LIMIT,
     # sql_safe_updates never rejects the statement.
@@ -117,20 +143,34 @@ def render_delete(dialect: Any, table: str, columns: Sequence[str], keys: Sequen
         if dialect.is_mariadb
         else f"DELETE /*+ INDEX({table} PRIMARY) */"
     )
-    return f"{verb} FROM {table} WHERE {where} LIMIT {len(keys)}"
+    return f"{verb} FROM {table} WHERE {_match_keys(columns, keys)} LIMIT {len(keys)}"
 
 
-def _match_keys(columns: Sequence[str], prefix: Row, numbers: list[int]) -> str:
-    """Return the condition for the keys that differ only in their last column."""
-    *names, last = columns
-    equal = "".join(
-        f"`{name}`={literal(value)} AND " for name, value in zip(names, prefix, strict=True)
-    )
-    run = as_range(numbers)
-    if isinstance(run, range) and len(run) > 2:
+def _match_keys(columns: Sequence[str], keys: Iterable[Key]) -> str:
+    """Return the condition for the rows that have one of the keys in these columns."""
+    last_by_prefix: dict[Key, list[Any]] = defaultdict(list)
+    for key in keys:
+        last_by_prefix[key[:-1]].append(key[-1])
+    conditions = []
+    for prefix, last_values in last_by_prefix.items():
+        equal = [f"`{name}`={literal(value)}" for name, value in zip(columns, prefix, strict=False)]
+        conditions.append(" AND ".join([*equal, _match_values(columns[-1], last_values)]))
+    return " OR ".join(conditions)
+
+
+def _match_values(column: str, values: list[Any]) -> str:
+    if len(values) > 2 and type(values[0]) is int and isinstance(run := as_range(values), range):
         # A range scan also locks the row after its end, so the range stops one row early.
-        return f"{equal}(`{last}` {literal(run[:-1])} OR `{last}`={run[-1]})"
-    return f"{equal}`{last}` {literal(numbers)}"
+        return f"(`{column}` {literal(run[:-1])} OR `{column}`={run[-1]})"
+    return f"`{column}` {literal(values)}"
+
+
+def _render_keys(keys: Sequence[Key]) -> str:
+    """Return a query that has one row for each key. Not every supported server has VALUES."""
+    columns = [_render_column(column) for column in zip(*keys, strict=True)]
+    _, *others = _join_rows(columns, len(keys))
+    first = ",".join([f"{literal(value)} column{n}" for n, value in enumerate(keys[0], start=1)])
+    return "SELECT " + " UNION ALL SELECT ".join([first, *others])
 
 
 def _render_column(values: Sequence[Any]) -> str | list[str]:

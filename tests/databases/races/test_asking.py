@@ -88,7 +88,7 @@ def test_end_of_a_question_gives_way_to_the_end_of_its_asker(
         "cancel": lambda: cancelling(expert, pair.question_id),
         "expiry": lambda: scavenging(expert),
     }[end]()
-    with stop_before(monkeypatch, transitions, "end_wait") as stop:
+    with stop_before(monkeypatch, transitions, "end_waits") as stop:
         ender = Player(expert.database, work)
         stop.wait_until_reached()
         canceller = Player(inbox.database, cancelling(inbox, pair.asker.id))

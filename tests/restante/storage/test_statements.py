@@ -10,10 +10,13 @@ from sqlalchemy import Select, bindparam, select
 from sqlalchemy.exc import IntegrityError
 
 from restante.models.auth import SignatureNonce
-from restante.models.inbox import Inbox
+from restante.models.inbox import EventContent, Inbox
 from restante.models.types import not_null
-from restante.storage.statements import BulkInsert, CompiledStatement
+from restante.storage.key_list import select_by_keys
+from restante.storage.mysql.batch import MAX_QUERY_BYTES
+from restante.storage.statements import MAX_KEYS, BulkInsert, BulkUpdate, CompiledStatement
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.statements import collect_statements
 
 
 class HeadRow(NamedTuple):
@@ -72,3 +75,30 @@ def test_failed_statement_raises_sqlalchemys_error_without_values(database: Test
     with pytest.raises(IntegrityError) as raised:
         database.run(lambda session: INSERT.defer(session, [row, row]))
     assert "2030" not in str(raised.value)
+
+
+INSERT_CONTENT = BulkInsert(EventContent, "recipient_id", "sequence_number", "envelope")
+UPDATE_CONTENT = BulkUpdate(EventContent, "result", "progress", envelope=b"%s?")
+CONTENT_KEY = (EventContent.recipient_id, EventContent.sequence_number)
+SELECT_CONTENT = CompiledStatement(
+    select_by_keys(CONTENT_KEY, EventContent.result, EventContent.progress, EventContent.envelope)
+)
+
+
+@pytest.mark.all_databases
+@pytest.mark.parametrize(
+    ("inboxes", "events", "size"),
+    [(1, 2, 1), (1, 9, 1), (3, MAX_KEYS, 1), (2, 6, MAX_QUERY_BYTES // 4)],
+)
+def test_bulk_update_gives_each_row_its_own_values(
+    database: TestDatabase, inboxes: int, events: int, size: int
+) -> None:
+    keys = [(bytes([inbox]) * 16, n) for inbox in range(inboxes) for n in range(events)]
+    values = [(bytes([n % 251]) * size, b"" if n % 3 else None) for n in range(len(keys) - 1)]
+    database.run(lambda session: INSERT_CONTENT.defer(session, [(*key, b"old") for key in keys]))
+    with collect_statements(database.engine) as statements:
+        database.run(lambda s: UPDATE_CONTENT.defer(s, list(zip(keys[:-1], values, strict=True))))
+
+    stored = database.run(lambda s: SELECT_CONTENT.rows_for_keys(s, [*keys, (bytes(16), -1)]))
+    assert stored == [*[(*own, b"%s?") for own in values], (None, None, b"old")]
+    assert max(map(len, statements)) < 3 * MAX_QUERY_BYTES

@@ -11,7 +11,7 @@ from sqlalchemy import func, select, text
 from restante.inbox.events import indexes
 from restante.lifecycle import State
 from restante.models.inbox import LeaseEntry, QueueEntry, TimerEntry
-from restante.storage.statements import MAX_DELETE_KEYS
+from restante.storage.statements import MAX_KEYS
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox
 
@@ -48,7 +48,7 @@ def test_plain_event_has_no_timer_and_leaves_no_entries(
 
 
 def test_delete_spans_inboxes_and_statements(database: TestDatabase) -> None:
-    events = make_events(b"a", range(1, MAX_DELETE_KEYS + 9), State.CLAIMED)
+    events = make_events(b"a", range(1, MAX_KEYS + 9), State.CLAIMED)
     events += make_events(b"b", [1, 3, 4], State.DELAYED)
     kept = make_events(b"b", [2], State.DELAYED)
     database.run(lambda s: indexes.add_entries(s, events + kept))
