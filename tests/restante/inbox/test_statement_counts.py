@@ -124,19 +124,15 @@ def test_ordering_key_statements(inbox: AgentInbox) -> None:
         "UPDATE restante_agent_inbox",
         "DELETE restante_lease_entry",
         "UPDATE restante_event_content",
-        "SELECT restante_blocked_event",
-        "UPDATE restante_ordering_key",
+        "SELECT restante_agent_inbox",  # The next event of the key.
+        "REPLACE restante_ordering_key",
     ]
 
 
 @pytest.mark.servers_only
 def test_group_sends_the_same_statements_as_one_request(tenant: Tenant) -> None:
-    """Only the queries that stop at a limit or lock one key are sent once per inbox."""
-    per_inbox = (
-        "SELECT restante_queue_entry",
-        "SELECT restante_ordering_key",
-        "SELECT restante_blocked_event",
-    )
+    """Only the query that stops at a claim's limit is sent once per inbox."""
+    per_inbox = ("SELECT restante_queue_entry",)
 
     def record(count: int) -> list[str]:
         inboxes = [tenant.agent() for _ in range(count)]
