@@ -251,8 +251,7 @@ def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str
         )
     has_ended = True
     if row.state == AssignmentState.ASSIGNED:
-        outcome = withdraw(session, row.event_id, actor=by, reason=reason)  # type: ignore[arg-type]  # set while assigned
-        has_ended = outcome != CANCEL_REQUESTED
+        has_ended = _withdraw_event(session, row, by=by, reason=reason) != CANCEL_REQUESTED
     elif row.event_id is not None:
         # Its last event is in quarantine, or was redriven from there.
         with suppress(EventFinal):
@@ -266,6 +265,17 @@ def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str
     if not change_rows(session, _update_unchanged(row).where(has_same_event).values(values)):
         raise RetryTransaction  # The assignment changed concurrently.
     return has_ended
+
+
+def _withdraw_event(session: Session, row: Assignment, *, by: str, reason: str) -> str:
+    """Withdraw an assignment's event. Retry if a reroute has ended it since `row` was read."""
+    try:
+        return withdraw(session, not_null(row.event_id), actor=by, reason=reason)
+    except EventFinal:
+        current = select(Assignment.event_id).filter_by(assignment_id=row.id, state=row.state)
+        if session.scalar(current) != row.event_id:
+            raise RetryTransaction from None
+        raise
 
 
 def select_assignments() -> Select[Assignment]:

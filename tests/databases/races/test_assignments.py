@@ -18,7 +18,7 @@ from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
 from restante.models.coordination import Assignment, AssignmentState, RoutingPolicy
 from restante_server.engine_context import FOLLOWERS
-from tests.databases.races.players import Player, at_once
+from tests.databases.races.players import Player, at_once, stop_after
 from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = pytest.mark.servers_only
@@ -138,3 +138,25 @@ def test_least_loaded_policy_balances_a_burst(tenant: Tenant) -> None:
     outcomes = at_once(tenant.database, burst)
     assert not [o for o in outcomes if isinstance(o, Exception)]
     assert [inbox.inbox_row().head for inbox in mails] == [3, 3, 3]
+
+
+@pytest.mark.parametrize("cause", ["unread", "rejected"])
+def test_cancel_follows_an_assignment_that_is_rerouted_meanwhile(
+    tenant: Tenant, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    one, two = tenant.agent("p"), tenant.agent("p")
+    assigned = assign(tenant, one, two)
+    pass_time(tenant.database, 61)
+    with stop_after(monkeypatch, assignments, "get_assignment") as stop:
+        sender = Player(
+            tenant.database, lambda s: assignments.cancel(s, tenant.service, assigned, "no longer")
+        )
+        stop.wait_until_reached()
+        if cause == "unread":
+            assert tenant.database.run(timing(assigned))
+        else:
+            event = one.take_one()
+            one.run(lambda s: settle_one(s, one.agent, Reject(event.id, event.generation, "no")))
+    assert sender.answer()
+    assert row(tenant, assigned).state == AssignmentState.CANCELLED
+    assert one.take() == two.take() == []
