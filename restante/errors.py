@@ -81,6 +81,16 @@ class ValidationFailed(RestanteError):
         return cls(errors=[{"pointer": pointer, "detail": detail}])
 
 
+def move_pointers(error: RestanteError, prefix: str, *, instead_of: str = "") -> RestanteError:
+    """Return the error with JSON pointers that start with `prefix`, for a part of a larger body."""
+    for item in (error.members, *error.members.get("errors", ())):
+        if "pointer" in item:
+            item["pointer"] = prefix + item["pointer"].removeprefix(instead_of)
+    if isinstance(error, ValidationFailed):  # Its message repeats the pointers.
+        return ValidationFailed(errors=error.members["errors"])
+    return error
+
+
 class NotFound(RestanteError):
     """The resource was not found. Check the ID and that you have access to the resource."""
 

@@ -16,7 +16,7 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import count, groupby
+from itertools import groupby
 from operator import itemgetter
 from time import monotonic
 from typing import Annotated, Any, Literal
@@ -55,6 +55,7 @@ from restante.errors import (
     RestanteError,
     StaleClaim,
     ValidationFailed,
+    move_pointers,
 )
 from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events.failures import Failure
@@ -474,7 +475,8 @@ def run_exchange(
             if part and done.results:
                 raise OutcomeUnknown from error
             raise
-        done.results.extend(map(_serialize_outcome, count(len(done.results)), part, outcomes))
+        for item, outcome in zip(part, outcomes, strict=True):
+            done.results.append(_serialize_outcome(body, len(done.results), item, outcome))
         call.settled = done
     return done, claimed
 
@@ -640,11 +642,14 @@ def settle_events(call: ApiRequest, body: SettleRequest) -> ApiResponse[SettleRe
     return ApiResponse({"results": settled.results})
 
 
-def _serialize_outcome(index: int, item: BatchItem, outcome: SettleOutcome) -> dict[str, Any]:
+def _serialize_outcome(
+    body: SettleRequest, index: int, item: BatchItem, outcome: SettleOutcome
+) -> dict[str, Any]:
     """Return one entry of a batch response. `index` is its position in the results."""
-    if isinstance(outcome, PayloadTooLarge) and isinstance(item, AckItem):
-        # Only acks carry a result, and they come first, so `index` is also the index in `ack`.
-        outcome.members["pointer"] = f"/ack/{index}/result"
-    if isinstance(outcome, RestanteError):
-        return {"event_id": item.event_id, "problem": serialize_problem(outcome)}
-    return dict(outcome)
+    if not isinstance(outcome, RestanteError):
+        return dict(outcome)
+    if isinstance(item, AckItem):
+        outcome = move_pointers(outcome, f"/ack/{index}")
+    elif isinstance(item, ReleaseItem):
+        outcome = move_pointers(outcome, f"/release/{index - len(body.ack or ())}")
+    return {"event_id": item.event_id, "problem": serialize_problem(outcome)}

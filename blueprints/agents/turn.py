@@ -28,7 +28,15 @@ from blueprints.producers import publish as publishing
 from blueprints.producers import schemas as producer_schemas
 from restante.coordination import memory as agent_memory
 from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
-from restante.errors import InboxFull, NotFound, PayloadTooLarge, TurnConflict, ValidationFailed
+from restante.errors import (
+    InboxFull,
+    NotFound,
+    PayloadTooLarge,
+    RestanteError,
+    TurnConflict,
+    ValidationFailed,
+    move_pointers,
+)
 from restante.inbox.events.publication import Publication, serialize_published
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
@@ -297,7 +305,10 @@ def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse
         publications[:] = _build_publications(call, publish, agent_ids, types_checked=types_checked)
         for index, ask in asks.items():
             if release := settlements["release"][index]:
-                settlements["release"][index] = ask.add_to(release, call, agent_ids)
+                try:
+                    settlements["release"][index] = ask.add_to(release, call, agent_ids)
+                except RestanteError as error:
+                    raise move_pointers(error, f"/release/{index}") from None
         try:
             with report_addresses_as_given(agent_ids):
                 turn = _build_turn(body, call.principal, settlements, publications)

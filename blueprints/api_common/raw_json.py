@@ -88,9 +88,7 @@ def read_object(
             value = orjson.loads(text)
     except orjson.JSONDecodeError as error:
         # A position within the outline or a single payload would be misleading, so omit it.
-        raise InvalidJsonObject(
-            f"The request body is not valid JSON: {error.msg if ends else error}."
-        ) from None
+        raise InvalidJsonObject(_explain(error, has_position=not ends)) from None
     if type(value) is not dict:
         raise InvalidJsonObject(
             "The request body must be a JSON object, not an array or a single value."
@@ -110,6 +108,16 @@ def read_object(
             "A field appears twice in one object of the request body. Send each field once."
         ) from None
     return value
+
+
+def _explain(error: orjson.JSONDecodeError, *, has_position: bool) -> str:
+    if "number is infinity" not in error.msg:
+        return f"The request body is not valid JSON: {error if has_position else error.msg}."
+    pointer = _build_pointer(error.doc[: error.pos].encode()) if has_position else ""
+    return (
+        f"A number in {pointer[:200] or 'the request body'} is beyond the limit of about 1.8e308. "
+        "Send it as a string."
+    )
 
 
 def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int, int]) -> bytes:

@@ -113,6 +113,13 @@ def test_split_batch_continues_after_its_caller_has_changed(
     assert [event["claim_generation"] for event in content["events"]] == [2] * 5
 
 
+def test_caller_that_keeps_changing_is_told_to_retry(
+    world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(world.state.group_committer, "run", Mock(side_effect=CallerChanged))
+    assert agent.post("A/inbox/claim", {}).status_code == 503
+
+
 def test_interrupted_batch_has_an_unknown_outcome_and_can_be_repeated(
     world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:

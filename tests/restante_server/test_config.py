@@ -23,6 +23,11 @@ from restante_server.config import Settings, SettingsError, load_settings
 pytestmark = pytest.mark.quick
 
 SECRET = "a-secret-key-for-tests-that-is-long-enough"
+OIDC = {
+    "oidc_issuer": "https://idp.example",
+    "oidc_client_id": "id",
+    "oidc_client_secret": "secret",
+}
 SERVER = "mysql://restante:hidden-password@db.example/restante"
 
 
@@ -151,6 +156,8 @@ def test_all_errors_are_reported_together(tmp_path: Path) -> None:
         ({"maintenance": "off"}, "RESTANTE_MAINTENANCE=off"),
         ({"payload_limit_bytes": 128 * 1024, "body_limit_bytes": 64 * 1024}, "larger than"),
         ({"oidc_issuer": "https://idp.example"}, "must be set together"),
+        (OIDC | {"oidc_client_secret": "two\nlines"}, "must be printable ASCII"),
+        (OIDC | {"oidc_email_claim": "upn"}, "requires RESTANTE_OIDC_TRUST_EMAIL"),
         ({"oidc_groups_claim": "groups"}, "RESTANTE_OIDC_GROUPS"),
         ({"oidc_groups": '{"a": "b:operator"}'}, "RESTANTE_OIDC_GROUPS_CLAIM"),
         (

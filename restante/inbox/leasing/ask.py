@@ -13,7 +13,7 @@ from datetime import timedelta
 
 from sqlalchemy.orm import Session
 
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import RestanteError, move_pointers
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.envelope import EventOptions
 from restante.inbox.events.lookup import StoredRow
@@ -74,12 +74,7 @@ def point_to_ask() -> Iterator[None]:
     try:
         yield
     except RestanteError as error:
-        for item in (error.members, *error.members.get("errors", ())):
-            if "pointer" in item:
-                item["pointer"] = "/ask" + item["pointer"].removeprefix("/events/0")
-        if isinstance(error, ValidationFailed):  # Its message repeats the pointers.
-            raise ValidationFailed(errors=error.members["errors"]) from None
-        raise
+        raise move_pointers(error, "/ask", instead_of="/events/0") from None
 
 
 def _add_defaults(agent: Principal, release: Release, project_id: bytes) -> Publication:

@@ -15,6 +15,7 @@ from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.asks import QUESTION, WHY, ask, build_ask, redrive, run_timers, start
 from tests.blueprints.support.events import try_settle
+from tests.blueprints.support.hot_requests import build_acks
 from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
@@ -280,6 +281,7 @@ def test_only_its_own_question_ends_a_wait(
         ({"payload": {}}, "/ask/type"),
         ({"type": "delivery_report"}, "/ask/type"),
         ({"expires_at": "2020-01-01T00:00:00Z"}, "/ask/expires_at"),
+        ({"expires_in_seconds": 1e-9}, "/ask/expires_in_seconds"),
         ({"idempotency_key": "k"}, "/ask/idempotency_key"),
         ({"ordering_key": "k"}, "/ask/ordering_key"),
         ({"causation_id": "other"}, "/ask/causation_id"),
@@ -381,3 +383,22 @@ def test_erasing_an_event_erases_all_its_questions(
     erased = admin.post(f"admin/events/{event['event_id']}/erase", WHY).json
     assert erased["copies"] == [first_id, second_id]
     assert alice.get(f"events/{first_id}").json["result"] is None
+
+
+def test_errors_in_a_batch_point_to_their_items(alice: Caller, bob: Caller, ci: Caller) -> None:
+    acked, delayed, asking = build_acks([start(ci, alice) for _ in range(3)])
+    delayed["delay_seconds"], asking["ask"] = 400 * 86_400, build_ask(bob, ordering_key="k")
+    body = {"ack": [acked], "release": [delayed, asking]}
+    assert pointers(alice.post("A/inbox/turn", body)) == ["/release/1/ask/ordering_key"]
+    _, *refused = alice.post("A/inbox/settle", body).json["results"]
+    assert [result["problem"]["errors"][0]["pointer"] for result in refused] == [
+        "/release/0/delay_seconds",
+        "/release/1/ask/ordering_key",
+    ]
+
+
+def test_turn_asks_nothing_for_a_malformed_event_id(alice: Caller, bob: Caller) -> None:
+    release = {"event_id": "evt_nonsense", "claim_generation": 1, "ask": build_ask(bob)}
+    (failure,) = alice.post("A/inbox/turn", {"release": [release]}).json["failures"]
+    assert (failure["part"], failure["problem"]["status"]) == ("release", 404)
+    assert bob.claim() == []

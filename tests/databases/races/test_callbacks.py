@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts import caps
 from restante.audit.entries import IN_PROCESS
-from restante.callbacks import registration
+from restante.callbacks import delivery, registration
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.registration import CallbackConfig, check_callback_url
 from restante.callbacks.scheduler import Capacity
@@ -140,3 +140,22 @@ def test_registration_locks_the_tenant_before_the_agent(
     first.answer()
     second.answer()
     assert (first.tries, second.tries) == (1, 1)
+
+
+@pytest.mark.servers_only
+def test_suspension_during_a_claim_sends_nothing_and_uses_no_attempt(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hooks, inbox = Hooks(database), make_tenant(database).agent(verbs=VERBS)
+    inbox.publish()
+    callback, relay = hooks.active(inbox), hooks.relay()
+    (lease,) = relay.acquire_leases(Capacity()).leases
+    with stop_after(monkeypatch, delivery, "find_leased_callback") as stop:
+        sender = Player(
+            database, lambda s: delivery.prepare_batch(s, lease, relay.keys, hooks.secrets)
+        )
+        stop.wait_until_reached()
+        hooks.decide(callback, CallbackTransition.SUSPEND)
+    with pytest.raises(delivery.LeaseEnded):
+        sender.answer()
+    assert inbox.take_one().json["attempts"] == 1

@@ -1,4 +1,4 @@
-"""Concurrent changes cannot remove a tenant's last administrator."""
+"""Races between sign-ins and changes to members. A tenant always keeps an administrator."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ import pytest
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS, Actor, ActorKind, AuditContext
+from restante.errors import NotFound
 from restante.members import sessions
 from restante.members.accounts import create_member, get_member
-from restante.members.links import consume_link, create_link
+from restante.members.links import LinkRejected, consume_link, create_link
 from restante.members.manage import LastAdmin, disable_member, set_member_role
 from restante.members.oidc_claims import OidcIdentity
 from restante.members.oidc_users import sign_in_identity
-from restante.models.members import LinkPurpose, Member, MemberStatus, Role
+from restante.models.members import LinkPurpose, LoginMethod, Member, MemberStatus, Role
+from restante.models.types import not_null
 from tests.databases.races.players import Player, stop_after
 from tests.databases.races.verbs import Work
 from tests.support.factories import Tenant
@@ -76,3 +78,23 @@ def test_two_sign_ins_of_one_member_do_not_deadlock(
         second.wait_until_blocked()
     assert first.answer() != second.answer()
     assert (first.tries, second.tries) == (1, 1)
+
+
+def test_link_does_not_sign_in_a_member_who_is_disabled_meanwhile(tenant: Tenant) -> None:
+    ann, ben = create_admin(tenant, "ann"), create_admin(tenant, "ben")
+    secret = tenant.database.run(lambda s: create_link(s, ben, LinkPurpose.INVITE))
+    admin = Player(tenant.database, leaving(tenant, ann, ben, "disable"), holding=True)
+    visitor = Player(tenant.database, lambda session: consume_link(session, secret))
+    visitor.wait_until_blocked()
+    admin.commit()
+    assert isinstance(visitor.answer(), LinkRejected)
+    assert tenant.database.run(lambda s: get_member(s, ben.id)).status is MemberStatus.DISABLED
+
+
+def test_session_that_has_just_ended_gets_no_sudo_mode(tenant: Tenant) -> None:
+    ann, run, method = create_admin(tenant, "ann"), tenant.database.run, LoginMethod.LINK
+    token = run(lambda session: sessions.begin_session(session, ann, method=method))
+    signed_in = not_null(run(lambda session: sessions.resume_session(session, token)))
+    run(lambda session: sessions.end_session(session, token))
+    with pytest.raises(NotFound):
+        run(lambda session: sessions.enter_sudo_mode(session, signed_in, method=method))

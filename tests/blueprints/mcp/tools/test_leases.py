@@ -208,3 +208,16 @@ def test_claim_shows_an_answer_as_untrusted_content(
     asks.ask(alice, asks.start(bob, alice), bob)
     try_settle(bob, bob.claim()[0], "ack", result="Yes")
     assert model.content(model.claim())["answer"]["result"] == "Yes"
+
+
+def test_resumption_of_another_lease_does_not_revive_a_stale_one(
+    model: ToolCaller, alice: Caller
+) -> None:
+    event_id = alice.publish(alice)[0]["event_id"]
+    stale = model.claim()["lease"]
+    model.ok("release", lease=stale)
+    model.claim()
+    ToolCaller(alice, f"resumed=evt_{0:032x}:1:2&resumed={event_id}:2:2").fails("ack", lease=stale)
+    assert (
+        ToolCaller(alice, f"resumed={event_id}:1:2").ok("ack", lease=stale)["status"] == "completed"
+    )

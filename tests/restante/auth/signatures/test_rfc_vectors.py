@@ -14,6 +14,7 @@ from restante.auth.signatures.base import (
     Component,
     ParsedSignature,
     RawRequest,
+    SignatureComponentInvalid,
     component_value,
     read_signature,
     signature_base,
@@ -113,3 +114,10 @@ def test_components_are_told_apart_whatever_the_order_of_their_parameters() -> N
     other = Component("example", {"sf": True, "key": "a"})
     assert one.identity == other.identity
     assert str(one) != str(other)
+
+
+def test_header_value_cannot_add_a_line_to_the_signature_base() -> None:
+    fields = {"example": ['a\r"@method": GET']}
+    message = RawRequest("POST", "/", "www.example.com", "https://www.example.com", fields)
+    with pytest.raises(SignatureComponentInvalid, match="control characters"):
+        component_value(Component("example", {}), message)

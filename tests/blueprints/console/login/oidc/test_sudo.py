@@ -202,3 +202,14 @@ def test_link_for_another_device_leads_to_the_provider(visitor: Visitor, world: 
     phone = Visitor(world, visitor.provider)
     assert phone.get(f"/sign-in/{secret}").headers["Location"] == "/sign-in"
     assert not phone.is_in()
+
+
+@pytest.mark.usefixtures("operator")
+def test_reauthentication_does_not_start_if_the_session_has_just_ended(
+    visitor: Visitor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    visitor.sign_in()
+    visitor.pass_time(1200)
+    visitor.get(AGAIN)
+    monkeypatch.setattr("restante.members.oidc_flow.resume_session", lambda *_: None)
+    assert "session has expired" in visitor.post("/sign-in/again/oidc", next="/account").text
