@@ -25,7 +25,7 @@ from restante.callbacks import callbacks
 from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
 from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
-from restante.inbox.events.indexes import AT_ONCE, select_events, select_in_states
+from restante.inbox.events.indexes import AT_ONCE, select_events
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.reading.stuck_events import StuckEvent, list_stuck_events
 from restante.inbox.state.outages import LONG_OUTAGE, MAX_REPORT_GAP
@@ -40,7 +40,6 @@ from restante.models.inbox import (
     InboxEvent,
     InboxOutage,
     LeaseEntry,
-    QueueEntry,
     TimerEntry,
 )
 from restante.models.outboxes import OutboxReport
@@ -133,13 +132,15 @@ def list_stalled_events(
         for item in overviews
         if not item.outage and (item.counts[Status.PENDING] or item.counts[Status.CLAIMED])
     }
-    inboxes: list[Values] = [
-        {"tenant": tenant_id, "recipient": id_, "before": cutoff} for id_ in busy
-    ]
-    failed = compress(inboxes, _HAS_FAILED.rows_for_each(session, inboxes))
+    inboxes: list[Values] = [{"recipient": id_, "before": cutoff} for id_ in busy]
+    with_failures = (
+        session.scalars(_WITH_FAILURES, {"recipients": list(busy)}).all() if busy else ()
+    )
+    failed = [inbox for inbox in inboxes if inbox["recipient"] in with_failures]
     queues: list[Values] = [{**inbox, "project": id_} for inbox in failed for id_ in projects]
+    leased = list(compress(inboxes, (item.counts[Status.CLAIMED] for item in busy.values())))
     ends = defaultdict[bytes, list[datetime]](list)
-    for query, value_sets in ((_EXPIRED_LEASES, inboxes), (_REQUEUED_AFTER_EXPIRY, queues)):
+    for query, value_sets in ((_EXPIRED_LEASES, leased), (_REQUEUED_AFTER_EXPIRY, queues)):
         for values, rows in zip(value_sets, query.rows_for_each(session, value_sets), strict=True):
             ends[values["recipient"]] += [row[0] for row in rows]
     found = [StalledEvents(busy[id_], len(at), min(at)) for id_, at in ends.items() if at]
@@ -156,15 +157,19 @@ _EXPIRED_LEASES = RepeatedSelect(
     .order_by(LeaseEntry.due_at)
     .limit(SCAN_LIMIT)
 )
-_HAS_FAILED = RepeatedSelect(
+_FIRST_FAILURE = (
     select(EventFailure.event_id)
     .with_hint(EventFailure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
     .where(
-        EventFailure.tenant_id == bindparam("tenant"),
-        EventFailure.recipient_id == bindparam("recipient"),
+        EventFailure.tenant_id == Inbox.tenant_id,
+        EventFailure.recipient_id == Inbox.recipient_id,
         EventFailure.quarantined_at.is_(None),
     )
     .limit(1)
+)
+_WITH_FAILURES = select(Inbox.recipient_id).where(
+    Inbox.recipient_id.in_(bindparam("recipients", expanding=True)),
+    _FIRST_FAILURE.scalar_subquery().is_not(None),
 )
 _HEADS = (
     select_claimable(InboxEvent.event_id, InboxEvent.claim_ended_by).limit(SCAN_LIMIT).subquery()
@@ -286,7 +291,8 @@ def load_alerts(
     held_ids = _load_held_ids(session, admin.tenant_id, depths, now, snapshot)
     others = [agent_id for agent_id in ids[MAX_INBOXES:] if agent_id in held_ids]
     agents = load_agents(session, admin.tenant_id, ids[:MAX_INBOXES] + others)
-    checked = inbox_reports.load_overviews(session, agents, now)
+    current = depths if snapshot is None else None  # A snapshot may lack the latest completions.
+    checked = inbox_reports.load_overviews(session, agents, now, current)
     overviews = checked[:MAX_INBOXES]
     not_removed = [item for item in checked if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
@@ -309,7 +315,7 @@ def load_alerts(
         unclaimed=[item for item in overdue if item.can_claim(now)],
         first_expiry_at=min(expiries.values(), default=None),
         nearly_full=_list_nearly_full(session, admin.tenant_id, depths),
-        outages=_list_long_outages(session, admin.tenant_id, now),
+        outages=_list_long_outages(session, admin.tenant_id, now, current),
         stuck_events=list_stuck_events(session, admin.tenant_id, now, limit=MAX_INBOXES),
         ending_logins=[login for login in reversed(logins) if not login.has_ended(now)],
         ended_logins=[login for login in logins if login.has_ended(now)],
@@ -340,7 +346,8 @@ def _load_held_ids(
 ) -> set[bytes]:
     """Return the ids of the inboxes to check even if they are not among the deepest.
 
-    The search reads the whole backlog, so with a snapshot it runs only as often as a full count.
+    The search loads every agent that has pending events, so with a snapshot it runs only as often as a
+    full count.
     """
     quarter = slot_start(now, QUARTER_HOUR)
     searches = {} if snapshot is None else snapshot.held
@@ -371,7 +378,10 @@ def _list_held_agents(
         access |= load_access(session, tenant_id, agents)
     values = {"tenant": tenant_id, "after": AT_ONCE, "until": now + EXPIRY_WARNING}
     queues = [
-        row for row in session.execute(_CLAIMABLE_QUEUES, values) if row.recipient_id in pending
+        (depth.recipient_id, group.project_id)
+        for depth in depths
+        for group in depth.pending_groups
+        if group.state == State.CLAIMABLE
     ]
     claimable = {agent_id for agent_id, _ in queues}
     denied = {
@@ -394,12 +404,6 @@ def _list_held_agents(
     return [agent for found in by_cause.values() for agent in found[:MAX_INBOXES]]
 
 
-_CLAIMABLE_QUEUES = (
-    select_in_states(State.CLAIMABLE)
-    .with_only_columns(QueueEntry.recipient_id, QueueEntry.project_id)
-    .where(Inbox.tenant_id == bindparam("tenant"))
-    .distinct()
-)
 _WITH_NEAR_TIMERS = (
     select(TimerEntry.recipient_id)
     .join(Inbox, Inbox.recipient_id == TimerEntry.recipient_id)
@@ -424,7 +428,7 @@ def _narrow(
 
 
 def _list_long_outages(
-    session: Session, tenant_id: bytes, now: datetime
+    session: Session, tenant_id: bytes, now: datetime, depths: Sequence[InboxDepth] | None
 ) -> list[inbox_reports.InboxOverview]:
     query = (
         select(InboxOutage.recipient_id)
@@ -437,7 +441,8 @@ def _list_long_outages(
         .limit(SCAN_LIMIT)  # Some of these inboxes may be empty or paused by now.
     )
     agents = load_agents(session, tenant_id, session.scalars(query).all())
-    return [i for i in inbox_reports.load_overviews(session, agents, now) if i.outage][:MAX_INBOXES]
+    overviews = inbox_reports.load_overviews(session, agents, now, depths)
+    return [item for item in overviews if item.outage][:MAX_INBOXES]
 
 
 def load_near_expiries(

@@ -1,13 +1,13 @@
 """List a tenant's inboxes with their event counts and open streams.
 
 The counts of an inbox stop at `INBOX_COUNT_CAP`. Sorting or filtering by depth counts all of the
-tenant's unfinished events.
+tenant's unfinished events, and the page then uses those counts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
@@ -16,10 +16,8 @@ from sqlalchemy import (
     ColumnElement,
     Integer,
     Select,
-    Subquery,
     and_,
     bindparam,
-    case,
     exists,
     func,
     not_,
@@ -27,7 +25,7 @@ from sqlalchemy import (
     select,
     true,
 )
-from sqlalchemy.orm import Session, contains_eager
+from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import load_agents, read_client
@@ -36,6 +34,7 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.ids import Prefix, parse_id
 from restante.inbox.events.indexes import select_in_states
+from restante.inbox.events.rows import select_by_pk
 from restante.inbox.reading.event_counts import oldest_pending_at
 from restante.inbox.reading.presence import has_active_callback
 from restante.inbox.state.capacity import select_inbox_limit
@@ -49,17 +48,18 @@ from restante.models.inbox import (
     InboxOutage,
     LeaseEntry,
     Presence,
+    QueueEntry,
     ScheduledEvent,
 )
 from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.reporting.stats.depths import select_depths
+from restante.reporting.stats.depths import InboxDepth, PendingGroup, measure_tenant
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import select_count
-from restante.storage.repeated_select import RepeatedSelect
+from restante.storage.repeated_select import RepeatedSelect, Values
 
 INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
@@ -87,6 +87,7 @@ class InboxOverview:
         callback_status: `active` if any of its callbacks is, or else `suspended`,
             `pending_approval` or `challenge_failed`. None if it has no such callback.
         counts: The events in each unfinished status, up to INBOX_COUNT_CAP + 1.
+        pending_groups: They cover at least the pending events in `counts`.
         outage: The outage that holds up the events, unless the agent is paused or not active.
     """
 
@@ -95,6 +96,7 @@ class InboxOverview:
     has_callback: bool
     callback_status: str | None
     counts: Mapping[Status, int]
+    pending_groups: Sequence[PendingGroup]
     oldest_pending_at: datetime | None
     outage: Outage | None
 
@@ -134,20 +136,51 @@ def read_inboxes(
 
 
 def load_overviews(
-    session: Session, agents: Sequence[Client], now: datetime
+    session: Session,
+    agents: Sequence[Client],
+    now: datetime,
+    depths: Sequence[InboxDepth] | None = None,
 ) -> list[InboxOverview]:
-    """Count the unfinished events in each agent's inbox."""
-    values = {"alive": now - NODE_TIMEOUT, "limit": INBOX_COUNT_CAP + 1}
-    found = _OVERVIEW.rows_for_each(session, [values | {"recipient": a.id} for a in agents])
-    return [_build_overview(session, a, row, now) for a, (row,) in zip(agents, found, strict=True)]
+    """Count the unfinished events in each agent's inbox.
+
+    A caller that has just measured the tenant passes the `depths`, so that the pending events are not
+    read again.
+    """
+    shared = {"alive": now - NODE_TIMEOUT, "limit": INBOX_COUNT_CAP + 1}
+    values = [shared | {"recipient": agent.id} for agent in agents]
+    if depths is None:
+        pending = _load_first_pending(session, values)
+    else:
+        measured = {depth.recipient_id: depth.pending_groups for depth in depths}
+        pending = [measured.get(agent.id, ()) for agent in agents]
+    overviews, found = [], _OVERVIEW.rows_for_each(session, values)
+    for agent, (row,), groups in zip(agents, found, pending, strict=True):
+        overview = _build_overview(agent, row, groups, now)
+        if depths is None and overview.counts[Status.PENDING] > INBOX_COUNT_CAP:
+            # The oldest event may not have been counted.
+            projects = list(load_projects(session, row.tenant_id).values())
+            oldest_at = oldest_pending_at(session, agent.id, projects)
+            overview = replace(overview, oldest_pending_at=oldest_at)
+        overviews.append(overview)
+    return overviews
 
 
-def _build_overview(session: Session, agent: Client, row: Any, now: datetime) -> InboxOverview:
-    counts = {status: getattr(row, status) for status in _COUNTED_STATUSES}
-    oldest_at = row.oldest_at
-    if row.pending > INBOX_COUNT_CAP:  # The oldest event may not have been counted.
-        projects = list(load_projects(session, row.tenant_id).values())
-        oldest_at = oldest_pending_at(session, agent.id, projects)
+def _load_first_pending(session: Session, values: Sequence[Values]) -> list[Sequence[PendingGroup]]:
+    return [
+        [PendingGroup(*row[: len(PendingGroup._fields)]) for row in rows]
+        for rows in _FIRST_PENDING.rows_for_each(session, values)
+    ]
+
+
+def _build_overview(
+    agent: Client, row: Any, groups: Sequence[PendingGroup], now: datetime
+) -> InboxOverview:
+    counts = {
+        Status.SCHEDULED: row.scheduled,
+        Status.PENDING: min(sum(group.events for group in groups), INBOX_COUNT_CAP + 1),
+        Status.CLAIMED: row.claimed,
+        Status.QUARANTINED: row.quarantined,
+    }
     has_work = counts[Status.PENDING] or counts[Status.CLAIMED]
     is_reported = row.started_at is not None and now - row.reported_at < MAX_REPORT_GAP
     in_outage = (
@@ -159,7 +192,8 @@ def _build_overview(session: Session, agent: Client, row: Any, now: datetime) ->
         has_callback=bool(row.has_callback),
         callback_status=row.callback_status,
         counts=counts,
-        oldest_pending_at=oldest_at,
+        pending_groups=groups,
+        oldest_pending_at=min(filter(None, (group.oldest_at for group in groups)), default=None),
         outage=Outage(row.started_at, row.reported_at, row.reason) if in_outage else None,
     )
 
@@ -177,13 +211,36 @@ def _count(rows: Select[*tuple[Any, ...]]) -> ColumnElement[int]:
     return select_count(rows.limit(_LIMIT)).scalar_subquery()
 
 
-_COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 _LIMIT = bindparam("limit", type_=Integer())
 _RECIPIENT = bindparam("recipient", type_=Inbox.recipient_id.type)
 _IS_INBOX = Inbox.recipient_id == _RECIPIENT
 _SCHEDULED = select(ScheduledEvent.due_at).filter_by(recipient_id=_RECIPIENT)
-_PENDING = select_in_states(*PENDING_STATES).where(_IS_INBOX)
-_FIRST_PENDING = select(func.min(_PENDING.limit(_LIMIT).subquery().c.sequence_number))
+_ENTRIES = (
+    select_in_states(*PENDING_STATES)
+    .add_columns(QueueEntry.project_id, QueueEntry.state)
+    .where(_IS_INBOX)
+    .limit(_LIMIT)
+    .subquery()
+)
+_GROUP_KEY = _ENTRIES.c["project_id", "state"]
+_GROUPS = (
+    select(
+        *_GROUP_KEY,
+        func.count().label("events"),
+        func.min(_ENTRIES.c.sequence_number).label("number"),
+    )
+    .group_by(*_GROUP_KEY)
+    .subquery()
+)
+_FIRST_PENDING = RepeatedSelect(
+    select_by_pk(
+        *_GROUPS.c["project_id", "state", "events"], InboxEvent.event_id, InboxEvent.available_at
+    ).outerjoin_from(
+        _GROUPS,
+        InboxEvent,
+        (InboxEvent.recipient_id == _RECIPIENT) & (InboxEvent.sequence_number == _GROUPS.c.number),
+    )
+)
 _OVERVIEW = RepeatedSelect(
     select(
         Inbox.tenant_id,
@@ -191,13 +248,9 @@ _OVERVIEW = RepeatedSelect(
         InboxOutage.reported_at,
         InboxOutage.reason,
         _count(_SCHEDULED.where(ScheduledEvent.due_at.is_not(None))).label("scheduled"),
-        _count(_PENDING).label("pending"),
         _count(select(LeaseEntry.due_at).filter_by(recipient_id=_RECIPIENT)).label("claimed"),
         _count(select_in_states(State.QUARANTINED).where(_IS_INBOX)).label("quarantined"),
         _count(_select_streams(_RECIPIENT, bindparam("alive"))).label("streams"),
-        select(InboxEvent.available_at)
-        .filter_by(recipient_id=_RECIPIENT, sequence_number=_FIRST_PENDING.scalar_subquery())
-        .label("oldest_at"),
         has_active_callback(_RECIPIENT).label("has_callback"),
         select(Callback.status)
         .where(Callback.agent_id == _RECIPIENT, Callback.status.not_in(("rejected", "removed")))
@@ -226,26 +279,20 @@ class InboxCategory(StrEnum):
     REMOVED = "removed"
 
 
-def _is_in_category(
-    category: InboxCategory | None, depths: Subquery, now: datetime, default_limit: int
-) -> ColumnElement[bool]:
+def _is_in_category(category: InboxCategory | None, now: datetime) -> ColumnElement[bool]:
+    """Return a category's conditions on the agent. `_filter_by_depth` has those on its events."""
     status = Client.status
     active = status == ClientStatus.ACTIVE.value
     not_removed = status != ClientStatus.REMOVED.value
     match category:
-        case None:
+        case None | InboxCategory.FULL:
             return not_removed
         case InboxCategory.ACTIVE | InboxCategory.DISABLED | InboxCategory.REMOVED:
             return status == category.value
         case InboxCategory.PAUSED:
             return active & (Client.paused == true())
-        case InboxCategory.FULL:
-            limit = select_inbox_limit(default_limit)
-            return not_removed & (depths.c.unsettled >= NEARLY_FULL * limit)
-        case InboxCategory.AWAY:
+        case InboxCategory.AWAY | InboxCategory.AWAY_WITH_MAIL:
             return active & _is_away(now)
-        case InboxCategory.AWAY_WITH_MAIL:
-            return active & _is_away(now) & (depths.c.pending > 0)
 
 
 def _is_away(now: datetime) -> ColumnElement[bool]:
@@ -262,20 +309,6 @@ def _is_away(now: datetime) -> ColumnElement[bool]:
     return and_(expected, unseen, not_(connected), not_(reports_outage))
 
 
-def _select_inbox_depths(session: Session, tenant_id: bytes) -> Subquery:
-    """Select the totals of each non-empty inbox. A count of 0 is NULL, as for an empty inbox."""
-    dialect = session.connection().dialect.name
-    depth = select_depths(Inbox.tenant_id == tenant_id, dialect).subquery().c
-    unsettled = case((depth.pending > depth.scheduled, depth.pending), else_=depth.scheduled)
-    totals = select(
-        depth.recipient_id,
-        *(func.nullif(func.sum(depth[name]), 0).label(name.value) for name in _COUNTED_STATUSES),
-        func.min(depth.oldest_at).label("oldest"),
-        func.max(unsettled).label("unsettled"),
-    )
-    return totals.group_by(depth.recipient_id).subquery("depths")
-
-
 class InboxSort(StrEnum):
     """The column by which inboxes are sorted."""
 
@@ -285,6 +318,14 @@ class InboxSort(StrEnum):
     CLAIMED = "claimed"
     QUARANTINED = "quarantined"
     SEEN = "seen"
+
+
+_DEPTH_FIELDS = {
+    InboxSort.PENDING: "pending",
+    InboxSort.OLDEST: "oldest_at",
+    InboxSort.CLAIMED: "claimed",
+    InboxSort.QUARANTINED: "quarantined",
+}
 
 
 def list_inboxes(
@@ -315,33 +356,57 @@ def list_inboxes(
     listed = (category or "", name_part, project, sort_by, str(reverse))
     list_key = ("inbox list", tenant_id.hex(), *listed)
     offset = pagination.decode(session, list_key, token) or 0
-    depths, agent = _select_inbox_depths(session, tenant_id), Client
     query = (
-        select(Client)
+        select(Client.principal_id, select_inbox_limit(context(session).limits.max_pending))
         .outerjoin(Client.presence)
-        .options(contains_eager(Client.presence))
-        .where(agent.tenant_id == tenant_id, agent.kind == PrincipalKind.AGENT.value)
-        .where(_is_in_category(category, depths, now, context(session).limits.max_pending))
+        .where(Client.tenant_id == tenant_id, Client.kind == PrincipalKind.AGENT.value)
+        .where(_is_in_category(category, now))
     )
-    if sort_by in depths.c or category in (InboxCategory.FULL, InboxCategory.AWAY_WITH_MAIL):
-        query = query.outerjoin(depths, depths.c.recipient_id == agent.principal_id)
     if name_part:
-        query = query.where(agent.name.icontains(name_part, autoescape=True))
+        query = query.where(Client.name.icontains(name_part, autoescape=True))
     if project:
         query = query.where(has_grant([project], list(ScopeAction)))
-    if sort_by is InboxSort.NAME:
-        query = query.order_by(agent.name.desc() if reverse else agent.name)
-    else:
-        column = Presence.last_seen_at if sort_by is InboxSort.SEEN else depths.c[sort_by]
-        descending = (sort_by is not InboxSort.OLDEST) is not reverse
-        query = query.order_by(
-            column.is_(None), column.desc() if descending else column, agent.name
-        )
-    rows = session.scalars(query.offset(offset).limit(limit + 1)).all()
-    agents, next_token = pagination.paginate(
-        session, list_key, rows, limit, lambda _: offset + limit
+    if sort_by is InboxSort.SEEN:
+        seen_at = Presence.last_seen_at
+        query = query.order_by(seen_at.is_(None), seen_at if reverse else seen_at.desc())
+    query = query.order_by(
+        Client.name.desc() if sort_by is InboxSort.NAME and reverse else Client.name
     )
-    return pagination.Page(load_overviews(session, agents, now), next_token)
+    depths, window = None, slice(offset, offset + limit + 1)
+    if sort_by in _DEPTH_FIELDS or category in (InboxCategory.FULL, InboxCategory.AWAY_WITH_MAIL):
+        depths = measure_tenant(session, tenant_id)
+        ids = _filter_by_depth(dict(session.execute(query).all()), depths, category)
+        ids = _sort_by_depth(ids, depths, sort_by, reverse=reverse)[window]
+    else:
+        ids = list(session.scalars(query.slice(window.start, window.stop)))
+    page = pagination.paginate(session, list_key, ids, limit, lambda _: offset + limit)
+    agents = load_agents(session, tenant_id, page.items)
+    return pagination.Page(load_overviews(session, agents, now, depths), page.next_token)
+
+
+def _filter_by_depth(
+    limits: Mapping[bytes, int], depths: Sequence[InboxDepth], category: InboxCategory | None
+) -> list[bytes]:
+    """Return the ids of the inboxes whose events fit a category. `limits` has each `max_pending`."""
+    if category is InboxCategory.FULL:
+        unsettled = {depth.recipient_id: depth.unsettled for depth in depths}
+        return [id_ for id_ in limits if unsettled.get(id_, 0) >= NEARLY_FULL * limits[id_]]
+    if category is InboxCategory.AWAY_WITH_MAIL:
+        pending = {depth.recipient_id for depth in depths if depth.pending_groups}
+        return [id_ for id_ in limits if id_ in pending]
+    return list(limits)
+
+
+def _sort_by_depth(
+    ids: list[bytes], depths: Sequence[InboxDepth], sort_by: InboxSort, *, reverse: bool
+) -> list[bytes]:
+    """Sort inbox ids if the column is part of their depth. Ties keep their order."""
+    if sort_by not in _DEPTH_FIELDS:
+        return ids
+    values = {depth.recipient_id: getattr(depth.total, _DEPTH_FIELDS[sort_by]) for depth in depths}
+    descending = (sort_by is not InboxSort.OLDEST) is not reverse
+    with_value = sorted(filter(values.get, ids), key=lambda id_: values[id_], reverse=descending)
+    return with_value + [id_ for id_ in ids if not values.get(id_)]
 
 
 def load_granted_projects(

@@ -6,13 +6,15 @@ as a claim does.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
 from enum import StrEnum, auto
+from itertools import chain
 from typing import Any
 
-from sqlalchemy import bindparam, case, func, select
+from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import load_agent
@@ -96,7 +98,7 @@ class Wait:
 
     Attributes:
         first: The row of the oldest of them, or of the scheduled event that is due next.
-        count: Their number, among the inbox's first `INBOX_COUNT_CAP` + 1 events.
+        count: Their number. It may be too low if the inbox has more than `INBOX_COUNT_CAP` events.
     """
 
     reason: WaitReason
@@ -162,24 +164,68 @@ def list_waits(
     """
     waits: dict[bytes, list[Wait]] = {item.agent.id: [] for item in inboxes}
     busy = [i for i in inboxes if i.counts[Status.PENDING] or i.counts[Status.SCHEDULED]]
-    values = [{"recipient": item.agent.id} for item in busy]
-    for item, facts, pending, scheduled in zip(
-        busy,
-        _load_facts(session, tenant_id, [item.agent for item in busy]),
-        _PENDING_GROUPS.rows_for_each(session, values),
-        _NEXT_SCHEDULED.rows_for_each(session, values),
-        strict=True,
-    ):
+    groups = _load_groups(session, busy)
+    for facts in _load_facts(session, tenant_id, [item.agent for item in busy]):
         by_reason = dict[WaitReason, Wait]()
-        in_order = sorted(pending, key=lambda row: row.sequence_number)
-        groups = [(_build_row(row), row.events) for row in in_order]
-        if count := item.counts[Status.SCHEDULED]:
-            groups += [(_build_row(row), count) for row in scheduled]
-        for row, count in groups:
+        for row, count in groups[facts.agent.id]:
             if reason := decide_reason(row, facts):
                 by_reason.setdefault(reason, Wait(reason, facts, row, 0)).count += count
-        waits[item.agent.id] = sorted(by_reason.values(), key=_rank)
+        waits[facts.agent.id] = sorted(by_reason.values(), key=_rank)
     return waits
+
+
+def _load_groups(
+    session: Session, inboxes: Sequence[InboxOverview]
+) -> dict[bytes, list[tuple[StoredRow, int]]]:
+    """Return the first event and the size of each group by agent id, oldest first and scheduled last.
+
+    The first event stands for all others with the same project, state and kind of delay.
+    """
+    groups = defaultdict[bytes, list[tuple[StoredRow, int]]](list)
+    pending = [*_load_undelayed(session, inboxes), *_load_delayed(session, inboxes)]
+    pending.sort(key=lambda group: group[0].sequence_number)
+    for first, count in (*pending, *_load_scheduled(session, inboxes)):
+        groups[first.recipient_id].append((first, count))
+    return groups
+
+
+def _load_undelayed(
+    session: Session, inboxes: Sequence[InboxOverview]
+) -> Iterator[tuple[StoredRow, int]]:
+    groups = {
+        group.first_id: group
+        for item in inboxes
+        for group in item.pending_groups
+        if group.state != State.DELAYED
+    }
+    if not groups:
+        return
+    for first in session.execute(_EVENTS_BY_ID, {"ids": list(groups)}):
+        group = groups[first.event_id]
+        # A worker may have claimed the event since the count, while the rest of its group waits.
+        yield replace(_build_row(first), state=group.state), group.events
+
+
+def _load_delayed(
+    session: Session, inboxes: Sequence[InboxOverview]
+) -> Iterator[tuple[StoredRow, int]]:
+    """Group delayed events by their rows, because the queue does not tell a retry from a question."""
+    values = [
+        {"recipient": item.agent.id}
+        for item in inboxes
+        if any(group.state == State.DELAYED for group in item.pending_groups)
+    ]
+    for row in chain.from_iterable(_DELAYED_GROUPS.rows_for_each(session, values)):
+        yield _build_row(row), row.events
+
+
+def _load_scheduled(
+    session: Session, inboxes: Sequence[InboxOverview]
+) -> Iterator[tuple[StoredRow, int]]:
+    counts = {item.agent.id: item.counts[Status.SCHEDULED] for item in inboxes}
+    values = [{"recipient": agent_id} for agent_id, count in counts.items() if count]
+    for row in chain.from_iterable(_NEXT_SCHEDULED.rows_for_each(session, values)):
+        yield _build_row(row), counts[row.recipient_id]
 
 
 def _build_row(columns: Sequence[Any]) -> StoredRow:
@@ -234,27 +280,29 @@ def _is_working(hook: Callback) -> bool:
     return hook.status is CallbackStatus.ACTIVE and not hook.failures
 
 
-_EVENT, _ENTRY = InboxEvent, QueueEntry
+_EVENT = InboxEvent
+_COLUMNS = lookup.stored_columns(StoredRow, *rows.INBOX_TABLES)
+_EVENTS_BY_ID = rows.join_content(rows.select_by_event_id(*_COLUMNS)).where(
+    _EVENT.event_id.in_(bindparam("ids", expanding=True))
+)
 _CLAIM_END = rows.select_by_pk(_EVENT.claim_ended_by).where(
     indexes.is_event_of(QueueEntry.__table__)
 )
 _ENTRIES = (
-    indexes.select_in_states(*PENDING_STATES)
-    .add_columns(_ENTRY.project_id, _ENTRY.state)
-    .add_columns(case((_ENTRY.state == State.DELAYED, _CLAIM_END.scalar_subquery())).label("ended"))
+    indexes.select_in_states(State.DELAYED)
+    .add_columns(QueueEntry.project_id, _CLAIM_END.label("ended"))
     .where(Inbox.recipient_id == bindparam("recipient"))
     .limit(INBOX_COUNT_CAP + 1)
     .subquery()
 )
 _GROUPS = (
     select(func.min(_ENTRIES.c.sequence_number).label("number"), func.count().label("events"))
-    .group_by(*_ENTRIES.c["project_id", "state", "ended"])
+    .group_by(*_ENTRIES.c["project_id", "ended"])
     .subquery()
 )
-# The oldest event stands for all others with the same project, state and kind of delay.
-_PENDING_GROUPS = RepeatedSelect(
+_DELAYED_GROUPS = RepeatedSelect(
     rows.join_content(
-        rows.select_by_pk(*lookup.stored_columns(StoredRow, *rows.INBOX_TABLES), _GROUPS.c.events)
+        rows.select_by_pk(*_COLUMNS, _GROUPS.c.events)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         .join_from(_GROUPS, InboxEvent, _EVENT.sequence_number == _GROUPS.c.number)
     ).where(_EVENT.recipient_id == bindparam("recipient"))

@@ -12,12 +12,11 @@ from typing import Any, NamedTuple
 from sqlalchemy import (
     ColumnElement,
     FromClause,
-    Integer,
     SQLColumnExpression,
     Table,
     bindparam,
     case,
-    cast,
+    desc,
     func,
     literal,
     null,
@@ -29,7 +28,8 @@ from sqlalchemy.orm import Session
 
 from restante.ids import not_self_test
 from restante.inbox.events.indexes import SCHEDULED_INDEX_HINT, is_event_of
-from restante.lifecycle import PENDING_STATES, State
+from restante.inbox.events.rows import select_by_pk
+from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State
 from restante.models.accounts import Project, Tenant
 from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent
 from restante.models.types import AnySelect
@@ -67,6 +67,21 @@ def sum_depths(depths: Iterable[Depth]) -> Depth:
     return Depth(sum(pending), sum(scheduled), sum(claimed), sum(quarantined), earliest)
 
 
+class PendingGroup(NamedTuple):
+    """The pending events of an inbox that have the same project and state.
+
+    Attributes:
+        first_id: The id of the event with the lowest sequence number.
+        oldest_at: When that event became available.
+    """
+
+    project_id: bytes
+    state: int
+    events: int
+    first_id: bytes
+    oldest_at: datetime
+
+
 @dataclass(frozen=True)
 class InboxDepth:
     """An inbox's depth in each project in which it has open events, by project id."""
@@ -74,6 +89,7 @@ class InboxDepth:
     recipient_id: bytes
     tenant_id: bytes
     projects: Mapping[bytes, Depth]
+    pending_groups: Sequence[PendingGroup] = ()
 
     @cached_property
     def total(self) -> Depth:
@@ -99,8 +115,8 @@ def measure_depths(
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
-    projects = _load_depths(session, _IS_LISTED, recipients=ids)
-    result = [InboxDepth(id_, tenant_id, projects[id_]) for id_, tenant_id in inboxes]
+    counts = _load_counts(session, _IS_LISTED, recipients=ids)
+    result = [_build_depth(id_, tenant_id, counts[id_]) for id_, tenant_id in inboxes]
     return result, ids[-1] if len(ids) == INBOXES_PER_BATCH else None
 
 
@@ -111,48 +127,58 @@ def list_sampled_tenants(session: Session) -> set[bytes]:
 
 def measure_tenant(session: Session, tenant_id: bytes) -> list[InboxDepth]:
     """Measure those inboxes of a tenant that have unfinished events."""
-    found = _load_depths(session, _IN_TENANT, tenant=tenant_id)
-    return [InboxDepth(id_, tenant_id, projects) for id_, projects in found.items()]
+    counts = _load_counts(session, _IN_TENANT, tenant=tenant_id)
+    return [_build_depth(id_, tenant_id, rows) for id_, rows in counts.items()]
 
 
-def select_depths(inboxes: ColumnElement[bool], dialect: str) -> AnySelect:
-    """Select the fields of `Depth` for each `recipient_id` and `project_id` with unfinished events.
+def _load_counts(session: Session, inboxes: Any, **values: Any) -> dict[bytes, list[Any]]:
+    """Return the rows of `_select_depths` by inbox id."""
+    counts = defaultdict[bytes, list[Any]](list)
+    query = _select_depths(inboxes, session.connection().dialect.name)
+    for recipient_id, *columns in session.execute(query, values).all():
+        counts[recipient_id].append(columns)
+    return counts
 
-    `inboxes` is a condition on the table `inbox`. The query reads one index entry for each
-    unfinished event. On SQLite, it also passes those of cancelled and expired events.
+
+def _build_depth(recipient_id: bytes, tenant_id: bytes, rows: Iterable[Any]) -> InboxDepth:
+    projects, groups = dict[bytes, Depth](), []
+    for project_id, state, events, first_id, oldest_at in rows:
+        if state in PENDING_STATES:
+            groups.append(PendingGroup(project_id, state, events, first_id, oldest_at))
+            depth = Depth(pending=events, oldest_at=oldest_at)
+        else:
+            depth = Depth(**{STATUS_BY_STATE[state].value: events})
+        if project_id in projects:
+            depth = sum_depths((projects[project_id], depth))
+        projects[project_id] = depth
+    return InboxDepth(recipient_id, tenant_id, projects, groups)
+
+
+@cache
+def _select_depths(inboxes: ColumnElement[bool], dialect: str) -> AnySelect:
+    """Count unfinished events by inbox, project and state, and find the first of those in a queue.
+
+    `inboxes` is a condition on the table `inbox`. The query reads the index entries of the
+    unfinished events. On SQLite, it also passes those of cancelled and expired events.
     """
     others = (part.where(inboxes) for part in _PARTS)
     queued = _select_queued_in_order(inboxes) if dialect == "sqlite" else _select_queued(inboxes)
     parts = union_all(queued, *others).subquery("parts")
-    key = parts.c["recipient_id", "project_id"]
-    counts = (cast(func.sum(parts.c[name]), Integer).label(name) for name in _STATUSES)
-    return (
-        select(*key, *counts, func.min(InboxEvent.available_at).label("oldest_at"))
-        .outerjoin_from(parts, InboxEvent, is_event_of(parts))
-        .group_by(*key)
+    counts = parts.c["recipient_id", "project_id", "state", "events"]
+    return select_by_pk(*counts, InboxEvent.event_id, InboxEvent.available_at).outerjoin_from(
+        parts, InboxEvent, is_event_of(parts)
     )
-
-
-def _load_depths(session: Session, inboxes: Any, **values: Any) -> dict[bytes, dict[bytes, Depth]]:
-    projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
-    for row in session.execute(_get_query(inboxes, session.connection().dialect.name), values):
-        projects[row.recipient_id][row.project_id] = Depth.from_row(row)
-    return projects
 
 
 def _select_queued_in_order(condition: ColumnElement[bool]) -> AnySelect:
     """Count pending and quarantined events without a join, after which SQLite would sort them all."""
-    entries, state = QueueEntry.__table__, QueueEntry.state
-    is_pending = state.in_([each.value for each in PENDING_STATES])
-    is_quarantined = state == State.QUARANTINED.value
-    counts = _select_counts(
-        entries,
-        entries,
-        pending=case((is_pending, func.count()), else_=0),
-        quarantined=case((is_quarantined, func.count()), else_=0),
-        sequence_number=case((is_pending, func.min(QueueEntry.sequence_number))),
-    ).where(QueueEntry.recipient_id.in_(select(Inbox.recipient_id).where(condition)))
-    return counts.group_by(state).having(is_pending | is_quarantined)
+    entries = QueueEntry.__table__
+    return (
+        _select_counts(entries, entries, QueueEntry.state, func.min(QueueEntry.sequence_number))
+        .where(QueueEntry.recipient_id.in_(select(Inbox.recipient_id).where(condition)))
+        .group_by(QueueEntry.state)
+        .having(QueueEntry.state.in_([state.value for state in _QUEUED_STATES]))
+    )
 
 
 def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
@@ -165,39 +191,54 @@ def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
     last = used.order_by(entry.recipient_id.desc(), entry.project_id.desc()).label("last_id")
     ranges = select(Inbox.recipient_id, Inbox.tenant_id, first, last).where(condition)
     inboxes = ranges.distinct().subquery("inboxes")  # DISTINCT makes it find each range only once.
+    key = (inboxes.c.recipient_id, Project.project_id, _STATES.c.state)
+    queue = _select_queue(*key)
     return (
-        _select_counts(
-            inboxes,
-            QueueEntry.__table__,
-            pending=func.count(_PENDING_NUMBER),
-            quarantined=func.count() - func.count(_PENDING_NUMBER),
-            sequence_number=func.min(_PENDING_NUMBER),
+        select(
+            *key,
+            queue.add_columns(func.count()).label("events"),
+            _select_first_number(queue).label("sequence_number"),
         )
-        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
-        .join(Project, Project.tenant_id == inboxes.c.tenant_id)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .select_from(
+            inboxes.join(Project, Project.tenant_id == inboxes.c.tenant_id).join(_STATES, true())
+        )
         .where(Project.project_id.between(inboxes.c.first_id, inboxes.c.last_id))
-        .join(_STATES, true())
-        .outerjoin(
-            QueueEntry,
-            (entry.recipient_id == inboxes.c.recipient_id)
-            & (entry.project_id == Project.project_id)
-            & (entry.state == _STATES.c.state),
-        )
-        .having(func.count(entry.state) > 0)
+        .where(queue.add_columns(entry.rank).limit(1).scalar_subquery().is_not(None))
     )
 
 
-def _select_counts(
-    inboxes: FromClause, entries: Table, **values: SQLColumnExpression[Any]
-) -> AnySelect:
-    """Select counts from a table that the caller joins to `inboxes`. Other statuses count as 0.
-
-    The value `sequence_number` is that of the first pending event.
-    """
-    key = (inboxes.c.recipient_id, entries.c.project_id)
-    columns = {**dict.fromkeys(_STATUSES, literal(0)), "sequence_number": null(), **values}
+def _select_queue(recipient_id: Any, project_id: Any, state: Any) -> AnySelect:
+    """Start a subquery on one queue. A join with GROUP BY would update a temporary row for each entry."""
     return (
-        select(*key, *(value.label(name) for name, value in columns.items()))
+        select()
+        .select_from(QueueEntry)
+        .correlate_except(QueueEntry)
+        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+        .filter_by(recipient_id=recipient_id, project_id=project_id, state=state)
+    )
+
+
+def _select_first_number(queue: AnySelect) -> ColumnElement[int]:
+    """Select a queue's lowest sequence number. It is in the first entry unless priorities differ."""
+    number, key = QueueEntry.sequence_number, QueueEntry.__table__.primary_key
+    last_rank = queue.add_columns(QueueEntry.rank).order_by(*map(desc, key)).limit(1)
+    has_one_priority = QueueEntry.rank == last_rank.scalar_subquery()
+    first = queue.add_columns(case((has_one_priority, number))).order_by(*key).limit(1)
+    lowest = queue.add_columns(func.min(number))
+    return func.coalesce(first.scalar_subquery(), lowest.scalar_subquery())
+
+
+def _select_counts(
+    inboxes: FromClause,
+    entries: Table,
+    state: SQLColumnExpression[int],
+    first_number: SQLColumnExpression[Any],
+) -> AnySelect:
+    """Count the rows of a table that the caller joins to `inboxes`, by inbox and project."""
+    key = (inboxes.c.recipient_id, entries.c.project_id)
+    return (
+        select(*key, state, func.count().label("events"), first_number.label("sequence_number"))
         # Otherwise MySQL may start from the entries and read them all.
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         .select_from(inboxes)
@@ -205,7 +246,7 @@ def _select_counts(
     )
 
 
-_STATUSES = ("pending", "scheduled", "claimed", "quarantined")
+_QUEUED_STATES = (*PENDING_STATES, State.QUARANTINED)
 _NEXT_INBOXES = (
     select(Inbox.recipient_id, Inbox.tenant_id)
     .where(Inbox.recipient_id > bindparam("after"), not_self_test(Inbox.recipient_id))
@@ -220,18 +261,18 @@ _TENANTS = select(Tenant.tenant_id).where(
 # Join on one state at a time. With `IN`, the database would also read the entries of an inbox's
 # cancelled and expired events.
 _STATES = union_all(
-    *(select(literal(state.value).label("state")) for state in (*PENDING_STATES, State.QUARANTINED))
+    *(select(literal(state.value).label("state")) for state in _QUEUED_STATES)
 ).subquery("states")
-_PENDING_NUMBER = case((QueueEntry.state != State.QUARANTINED.value, QueueEntry.sequence_number))
 _PARTS = (
-    _select_counts(Inbox.__table__, LeaseEntry.__table__, claimed=func.count())
+    _select_counts(Inbox.__table__, LeaseEntry.__table__, literal(State.CLAIMED.value), null())
     .with_hint(LeaseEntry, "FORCE INDEX (PRIMARY)", "mysql")
     .join(LeaseEntry, LeaseEntry.recipient_id == Inbox.recipient_id),
-    _select_counts(Inbox.__table__, ScheduledEvent.__table__, scheduled=func.count())
+    _select_counts(
+        Inbox.__table__, ScheduledEvent.__table__, literal(State.SCHEDULED.value), null()
+    )
     .with_hint(ScheduledEvent, SCHEDULED_INDEX_HINT, "mysql")
     .join(ScheduledEvent, ScheduledEvent.recipient_id == Inbox.recipient_id)
     .where(ScheduledEvent.due_at.is_not(None)),
 )
 _IS_LISTED = Inbox.recipient_id.in_(bindparam("recipients", expanding=True))
 _IN_TENANT = Inbox.tenant_id == bindparam("tenant")
-_get_query = cache(select_depths)

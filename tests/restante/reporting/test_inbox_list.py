@@ -19,7 +19,8 @@ from restante.reporting.inbox_events import (
     count_finished,
     list_events,
 )
-from restante.reporting.inboxes import list_inboxes, read_inbox
+from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
+from restante.reporting.waits import WaitReason, list_waits
 from restante.storage.transaction import Database
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
 from tests.restante.reporting.operators import operator_of
@@ -81,6 +82,32 @@ def test_count_stops_at_the_cap_but_the_oldest_event_is_found(
     found = inbox.run(lambda s: read_inbox(s, operator_of(inbox.tenant.id), inbox.agent.public_id))
     assert found.counts[Status.PENDING] == 3
     assert found.oldest_pending_at == events(inbox, Status.PENDING)[0].available_at
+
+
+@pytest.mark.parametrize("sort_by", [InboxSort.NAME, InboxSort.PENDING])
+def test_counts_ages_and_reasons_do_not_depend_on_the_sort_order(
+    inbox: AgentInbox, sort_by: InboxSort
+) -> None:
+    inbox.publish()
+    inbox.release(inbox.take_one(), delay=600)
+    first = inbox.publish()
+    pass_time(inbox.database, 10)
+    inbox.publish_many([inbox.publication(ordering_key="k", priority=1)] * 3)
+    inbox.publish(project="q")
+    inbox.publish(delay_seconds=600)
+    admin = operator_of(inbox.tenant.id)
+    (line,) = inbox.run(lambda s: list_inboxes(s, admin, limit=5, sort_by=sort_by)).items
+    assert line.counts[Status.PENDING] == 6
+    assert line.oldest_pending_at == events(inbox, Status.PENDING)[0].available_at
+    assert len(inbox.take("p", limit=2)) == 2  # A claim after the count hides no group.
+    waits = inbox.run(lambda s: list_waits(s, inbox.tenant.id, [line]))[inbox.id]
+    assert [(wait.reason, wait.count) for wait in waits] == [
+        (WaitReason.AGENT, 3),
+        (WaitReason.RETRY, 1),
+        (WaitReason.ORDERING_KEY, 2),
+        (WaitReason.SCHEDULE, 1),
+    ]
+    assert waits[0].first.event_id == first.event_id
 
 
 def test_events_are_paged_in_sequence_order(inbox: AgentInbox) -> None:
