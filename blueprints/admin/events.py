@@ -11,17 +11,19 @@ from sqlalchemy.orm import Session
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api_common import ApiRequest, ApiResponse, Router, schemas
+from blueprints.api_common.endpoint import run_as_caller
 from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
 from restante.bulk.jobs import BulkRequest, read_job
-from restante.bulk.waiting_events import WaitingFilter
+from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.erasure import agents, events
 from restante.errors import RepublishRefused, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.quarantine.republish import republish
+from restante_server.extensions import app_state
 
 router = Router(admin, tag="Publishing")
 _ERASE_EXAMPLE = {"reason": "Erasure request 4711."}
@@ -133,13 +135,15 @@ _CANCEL_FIELDS = {
     other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
     idempotent=True,
 )
-def cancel_events(
-    session: Session, call: ApiRequest, body: BulkCancelRequest
-) -> ApiResponse[jobs.BulkJob]:
+def cancel_events(call: ApiRequest, body: BulkCancelRequest) -> ApiResponse[jobs.BulkJob]:
     """Start a job that cancels pending and scheduled events."""
-    chosen = WaitingFilter(**body.filter.model_dump())
+    filters = WaitingFilter(**body.filter.model_dump())
+    chosen = select_waiting(app_state().database, call.admin, filters)
     request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or "")
-    return jobs.start_or_preview_job(session, call, request, dry_run=body.dry_run)
+    return run_as_caller(
+        call,
+        lambda session: jobs.start_or_preview_job(session, call, request, dry_run=body.dry_run),
+    )
 
 
 class EraseRequest(RequestModel):

@@ -17,7 +17,6 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action, AuditOutcome
-from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.reading.presence import get_presences
@@ -60,14 +59,15 @@ class BulkRequest:
     """A request to create or preview a bulk job.
 
     Attributes:
-        chosen: A filter, or event ids in the order given. None stands for a malformed id.
+        chosen: A filter, or event ids in the order given. None stands for a malformed id. For
+            CANCEL, the result of `select_waiting`.
         amended_payload: The new payload, for AMEND.
         expected: The total from a dry run. The job is rejected if the total has changed.
         canary: Process one event first, and the rest only after that event is completed.
     """
 
     action: BulkAction
-    chosen: FailureFilter | WaitingFilter | Sequence[bytes | None]
+    chosen: FailureFilter | BulkSelection | Sequence[bytes | None]
     reason: str
     force: bool = False
     amended_payload: bytes | None = None
@@ -241,8 +241,8 @@ def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -
     admin.require(REQUIRED_PERMISSIONS[request.action])
     if request.action is BulkAction.AMEND:
         check_may_amend(session, admin)
-    if isinstance(request.chosen, WaitingFilter):
-        return select_waiting(session, tenant_id, request.chosen)
+    if isinstance(request.chosen, BulkSelection):
+        return request.chosen
     if isinstance(request.chosen, FailureFilter):
         found = select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
     else:

@@ -1,16 +1,24 @@
-"""Select the pending and scheduled events for a job that cancels them in bulk."""
+"""Select the pending and scheduled events for a job that cancels them in bulk.
+
+No index covers a filter, so a search may examine the tenant's whole backlog. It does so in short
+transactions, because one transaction on SQLite blocks all other requests.
+"""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import astuple, dataclass, replace
 from datetime import datetime
-from operator import itemgetter
+from functools import partial
+from itertools import chain, islice
+from operator import attrgetter
 from typing import Any
 
-from sqlalchemy import ColumnElement, func, select
+from sqlalchemy import ColumnElement, and_, bindparam, func, select, true, union
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import find_client
 from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
@@ -18,7 +26,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.events import indexes
 from restante.inbox.events.envelope import has_field
-from restante.inbox.events.rows import select_by_event_id
+from restante.inbox.events.rows import join_content, select_by_event_id, select_by_pk
 from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.lifecycle import PENDING_STATES, Status
 from restante.models.accounts import Client, PrincipalKind
@@ -27,14 +35,21 @@ from restante.models.inbox import (
     Inbox,
     InboxEvent,
     LeaseEntry,
-    QueueEntry,
     ScheduledEvent,
 )
 from restante.models.sources import Source
 from restante.models.types import AnySelect
 from restante.permissions.principal import CLIENT_KINDS
+from restante.permissions.roles import Permission
 from restante.quarantine.selection import MAX_JOB_EVENTS, BulkSelection
 from restante.storage.clock import database_now, format_timestamp
+from restante.storage.repeated_select import RepeatedSelect, Values
+from restante.storage.transaction import Database
+
+SCAN_SIZE = 8_000
+"""The most events that one transaction examines."""
+RANGE_SIZE = 250
+"""An inbox is searched in ranges of this many sequence numbers."""
 
 _PUBLIC_ID = re.compile(r"[a-z]{3}_[0-9a-f]{32}")
 
@@ -98,7 +113,7 @@ def _is_known_producer(session: Session, tenant_id: bytes, address: str) -> bool
     return public_id == SERVER_PRODUCER["id"] or _PUBLIC_ID.fullmatch(public_id) is not None
 
 
-def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -> BulkSelection:
+def select_waiting(database: Database, admin: AdminCaller, filters: WaitingFilter) -> BulkSelection:
     """Select up to MAX_JOB_EVENTS of the tenant's pending and scheduled events that match.
 
     Scheduled events come first, the earliest first. Pending events follow from the newest to the
@@ -106,82 +121,130 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
 
     Raises:
         ValidationFailed: The filter is empty, or its producer is ambiguous.
+        PermissionDenied: The caller may not cancel events.
     """
+    admin.require(Permission.EVENTS_CANCEL)
     if not any(astuple(replace(filters, published_by=None))):
         raise ValidationFailed.at(
             "/filter", "must have at least one of recipient, producer, project and type"
         )
-    scheduled = (
-        select(ScheduledEvent.due_at, ScheduledEvent.event_id, ScheduledEvent.recipient_id)
-        .join(Inbox, Inbox.recipient_id == ScheduledEvent.recipient_id)
-        .where(ScheduledEvent.due_at.is_not(None))
-    )
-
-    def search(query: AnySelect, table: Any, project_id: Any, envelope: Any) -> list[Any]:
-        conditions = _build_conditions(session, tenant_id, filters, project_id, envelope)
-        # These columns save reading the envelopes of events that cannot match.
-        labels = ((table.c.type, filters.type), (table.c.sender, filters.sender))
-        conditions += [column == value for column, value in labels if value]
-        if filters.event_ids:
-            conditions.append(table.c.event_id.in_(filters.event_ids))
-        if filters.since is not None:
-            conditions.append(table.c.available_at >= filters.since)
-        if filters.until is not None:
-            conditions.append(table.c.available_at < filters.until)
-        return list(session.execute(query.where(*conditions).limit(limit - len(found))).all())
-
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
     limit, found = MAX_JOB_EVENTS + 1, list[Any]()
     if filters.status is not Status.PENDING:
-        columns = ScheduledEvent
-        found = search(scheduled, ScheduledEvent.__table__, columns.project_id, columns.envelope)
-        found.sort(key=itemgetter(0))
+        found += islice(_scan_scheduled(database, admin.tenant_id, filters), limit)
     if filters.status is not Status.SCHEDULED:
-        envelope, now, rest = EventContent.envelope, database_now(session), []
-        for pending, project_id in _select_pending(now, by_id=bool(filters.event_ids)):
-            query = pending.join_from(
-                InboxEvent, EventContent, indexes.is_event_of(EventContent.__table__)
-            )
-            query = query.prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            rest += search(query, InboxEvent.__table__, project_id, envelope)
-        found += sorted(rest, key=itemgetter(0), reverse=True)
-    recipients = {event_id: recipient_id for _, event_id, recipient_id in found[:MAX_JOB_EVENTS]}
+        pending = islice(_scan_pending(database, admin.tenant_id, filters), limit - len(found))
+        found += sorted(pending, key=attrgetter("sequence_number"), reverse=True)
+    recipients = {row.event_id: row.recipient_id for row in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
     return BulkSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
 
 
-def _select_pending(now: datetime, *, by_id: bool) -> list[tuple[AnySelect, Any]]:
-    """Return the queries for pending events, each with its column for the project.
+def _scan_scheduled(database: Database, tenant_id: bytes, filters: WaitingFilter) -> Iterator[Any]:
+    """Yield the scheduled events that match, the earliest first."""
+    due_at, event_id = ScheduledEvent.due_at, ScheduledEvent.event_id
 
-    An event whose lease has run out is pending, even if its timer has not run yet.
+    def search(session: Session, after: Any) -> tuple[list[Any], Any]:
+        keys = _SCHEDULED_KEYS.where(ScheduledEvent.tenant_id == tenant_id)
+        if after:
+            is_later = (due_at > after.due_at) | (event_id > after.event_id)
+            keys = keys.where(due_at >= after.due_at, is_later)
+        if last := session.execute(keys.offset(SCAN_SIZE - 1).limit(1)).first():
+            is_within = (due_at < last.due_at) | (event_id <= last.event_id)
+            keys = keys.where(due_at <= last.due_at, is_within)
+        is_match = _build_condition(session, tenant_id, filters, ScheduledEvent)
+        query = keys.add_columns(ScheduledEvent.recipient_id).where(is_match)
+        return list(session.execute(query)), last
+
+    position = None
+    while True:
+        rows, position = database.run(partial(search, after=position))
+        yield from rows
+        if position is None:
+            return
+
+
+def _scan_pending(database: Database, tenant_id: bytes, filters: WaitingFilter) -> Iterator[Any]:
+    """Yield the pending events that match.
+
+    The search goes by sequence number, because an event moves in the queue when its state changes.
     """
+    query = database.run(lambda session: _select_in_range(session, tenant_id, filters))
+    ranges = database.run(lambda session: _list_ranges(session, tenant_id, filters))
+    step = SCAN_SIZE // RANGE_SIZE
+    for start in range(0, len(ranges), step):
+        found = database.run(partial(query.rows_for_each, value_sets=ranges[start : start + step]))
+        yield from chain.from_iterable(found)
+
+
+def _select_in_range(session: Session, tenant_id: bytes, filters: WaitingFilter) -> RepeatedSelect:
+    """Select the matches in a range. An expired lease counts as pending even before its timer runs."""
     event = InboxEvent
-    columns = (event.sequence_number, event.event_id, event.recipient_id)
-    if by_id:
-        named = select_by_event_id(*columns).join(Inbox, Inbox.recipient_id == event.recipient_id)
-        is_pending = event.state.in_([state.value for state in PENDING_STATES])
-        return [(named.where(is_pending | (event.claim_expires_at <= now)), event.project_id)]
-    queued = indexes.select_in_states(*PENDING_STATES).with_only_columns(*columns)
-    is_over = (LeaseEntry.recipient_id == Inbox.recipient_id) & (LeaseEntry.due_at <= now)
-    lapsed = select(*columns).join_from(Inbox, LeaseEntry, is_over)
-    # In this order, an event whose timer runs meanwhile is not missed.
+    is_queued = event.state.in_([state.value for state in PENDING_STATES])
+    return RepeatedSelect(
+        join_content(select_by_pk(event.sequence_number, event.event_id, event.recipient_id))
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .where(
+            event.recipient_id == bindparam("recipient"),
+            event.sequence_number.between(bindparam("first"), bindparam("last")),
+            is_queued | (event.claim_expires_at <= database_now(session)),
+            _build_condition(session, tenant_id, filters, InboxEvent),
+        )
+    )
+
+
+def _list_ranges(session: Session, tenant_id: bytes, filters: WaitingFilter) -> list[Values]:
+    """Return the ranges that have a pending or claimed event, or one of the filter's `event_ids`."""
+    sources: list[AnySelect]
+    if filters.event_ids:
+        named = select_by_event_id(InboxEvent.sequence_number)
+        named = named.join(Inbox, Inbox.recipient_id == InboxEvent.recipient_id)
+        sources = [named.where(InboxEvent.event_id.in_(filters.event_ids))]
+    else:
+        leases = select(LeaseEntry.sequence_number)
+        leases = leases.join_from(Inbox, LeaseEntry, LeaseEntry.recipient_id == Inbox.recipient_id)
+        sources = [leases, indexes.select_in_states(*PENDING_STATES)]
+    in_scope = Inbox.tenant_id == tenant_id
+    if filters.recipient:
+        in_scope &= Inbox.recipient_id == resolve_agent_id(session, tenant_id, filters.recipient)
+    queries = []
+    for source in sources:
+        number = source.selected_columns.sequence_number
+        starts = source.with_only_columns(Inbox.recipient_id, number - number % RANGE_SIZE)
+        queries.append(
+            starts.where(in_scope).distinct().prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        )
+    # A single statement does not miss an event that moves between the tables.
     return [
-        (query.join(InboxEvent, indexes.is_event_of(entries)), entries.c.project_id)
-        for query, entries in ((lapsed, LeaseEntry.__table__), (queued, QueueEntry.__table__))
+        {"recipient": recipient_id, "first": first, "last": first + RANGE_SIZE - 1}
+        for recipient_id, first in sorted(session.execute(union(*queries)))
     ]
 
 
-def _build_conditions(
-    session: Session, tenant_id: bytes, filters: WaitingFilter, project_id: Any, envelope: Any
-) -> list[ColumnElement[bool]]:
-    conditions = [Inbox.tenant_id == tenant_id]
+def _build_condition(
+    session: Session,
+    tenant_id: bytes,
+    filters: WaitingFilter,
+    event: type[InboxEvent | ScheduledEvent],
+) -> ColumnElement[bool]:
+    """Return the condition that an event matches. It leaves the choice of an index to the caller."""
+    # These columns save reading the envelopes of events that cannot match.
+    labels = ((event.type, filters.type), (event.sender, filters.sender))
+    conditions = [column == value for column, value in labels if value]
+    if filters.event_ids:
+        conditions.append(event.event_id.in_(filters.event_ids))
+    if filters.since is not None:
+        conditions.append(event.available_at >= filters.since)
+    if filters.until is not None:
+        conditions.append(event.available_at < filters.until)
     if filters.recipient:
         recipient_id = resolve_agent_id(session, tenant_id, filters.recipient)
-        conditions.append(Inbox.recipient_id == recipient_id)
+        conditions.append(event.recipient_id == recipient_id)
     if filters.project:
         project = load_projects(session, tenant_id).get(filters.project)
         wanted = derive_unknown_id(filters.project) if project is None else project.id
-        conditions.append(project_id == wanted)
+        conditions.append(event.project_id == wanted)
+    envelope = EventContent.envelope if event is InboxEvent else ScheduledEvent.envelope
     if filters.producer:
         producer_id = _resolve_producer(session, tenant_id, filters.producer)
         conditions.append(has_field(envelope, "id", producer_id))
@@ -197,7 +260,8 @@ def _build_conditions(
         key, latest = b'"created_at":"', str(format_timestamp(filters.published_by)).encode()
         created_at = func.substr(envelope, func.instr(envelope, key) + len(key), len(latest))
         conditions.append(created_at <= latest)
-    return conditions
+    # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
+    return and_(true(), *(condition.is_(True) for condition in conditions))
 
 
 def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
@@ -216,3 +280,15 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
             f"is the name of more than one sender. Use one of their IDs: {', '.join(public_ids)}",
         )
     return public_ids[0] if public_ids else address
+
+
+_SCHEDULED_KEYS = (
+    select(ScheduledEvent.due_at, ScheduledEvent.event_id)
+    .with_hint(
+        ScheduledEvent,
+        "FORCE INDEX (ix_restante_scheduled_event_tenant_id_due_at_event_id)",
+        "mysql",
+    )
+    .where(ScheduledEvent.due_at.is_not(None))
+    .order_by(ScheduledEvent.due_at, ScheduledEvent.event_id)
+)

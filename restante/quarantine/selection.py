@@ -32,7 +32,7 @@ from restante.storage.text import contains_text
 MAX_JOB_EVENTS = 10_000
 """The maximum number of events in one job. A larger selection is marked as `capped`.
 
-One transaction selects them, and one query lists their ids. SQLite allows 32,766 parameters.
+One transaction stores them, and one query lists their ids. SQLite allows 32,766 parameters.
 """
 
 _ABSENT = "is not in quarantine. It may already have been redriven or discarded."

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest, JobPreview
-from restante.bulk.waiting_events import WaitingFilter, check_names
+from restante.bulk.waiting_events import WaitingFilter, check_names, select_waiting
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
@@ -126,10 +126,11 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
             raise click.BadParameter("It must be printable and not empty.", param_hint=f"--{name}")
     job: BulkJob | JobPreview
     chosen = WaitingFilter(**filters)
-    request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=reason)
     with open_database() as database, Progress("Selecting events") as progress:
         admin = database.run(lambda session: get_admin_caller(session, tenant))
         database.run(lambda session: check_names(session, admin.tenant_id, chosen))
+        selection = select_waiting(database, admin, chosen)
+        request = BulkRequest(action=BulkAction.CANCEL, chosen=selection, reason=reason)
         if dry_run:
             job = database.run(lambda session: jobs.preview_job(session, admin, request))
             text = f"Events that would be cancelled: {job.total}. Nothing was changed."

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import csv
 from functools import partial
+from itertools import pairwise
 from typing import Any
-from unittest.mock import DEFAULT, Mock
+from unittest.mock import DEFAULT, Mock, patch
 
 import pytest
 from orjson import Fragment, dumps
@@ -14,12 +15,13 @@ from sqlalchemy import event, select
 from blueprints.agents import settle
 from blueprints.console.inboxes import listing
 from restante.auth.authenticator import CallerChanged
+from restante.bulk import waiting_events
 from restante.errors import Overloaded
 from restante.ids import Prefix, decode_id
 from restante.inbox.reading import presence
 from restante.models.inbox import Inbox
 from restante.quarantine.selection import select_by_ids
-from restante.reporting import inboxes
+from restante.reporting import alerts, inboxes
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage.group_commit import MAX_GROUP_SIZE
 from tests.blueprints.console.support.browser import signed_in
@@ -228,3 +230,39 @@ def test_selecting_by_id_does_not_read_the_quarantine(
         database.run(partial(select_by_ids, tenant_id=tenant_id, ids=ids, to_run=True))
         costs.append(hundred_instructions.call_count)
     assert 0 < costs[1] < costs[0] + 20
+
+
+@pytest.mark.parametrize(
+    ("path", "deepest"), [("/overview", 20), ("/overview", 0), ("/inboxes", 20)]
+)
+def test_page_reads_the_backlog_once(
+    world: World, agent: Caller, hundred_instructions: Mock, path: str, deepest: int
+) -> None:
+    browser, pages, counts = signed_in(world), [], []
+    for added in (1, 500):
+        agent.post("events", {"events": [build_event(agent, {})] * added})
+        hundred_instructions.reset_mock()
+        with patch.object(alerts, "MAX_INBOXES", deepest):
+            assert browser.get(path).status_code == 200
+        pages.append(hundred_instructions.call_count)
+        hundred_instructions.reset_mock()
+        world.state.database.run(partial(measure_tenant, tenant_id=world.tenants["acme"]))
+        counts.append(hundred_instructions.call_count)
+    assert 0 < pages[1] - pages[0] < 1.25 * (counts[1] - counts[0])
+
+
+@pytest.mark.parametrize("fields", [{}, {"delay_seconds": 600}])
+def test_cancelling_by_a_filter_examines_few_events_in_each_transaction(
+    world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch, fields: dict[str, int]
+) -> None:
+    monkeypatch.setattr(waiting_events, "SCAN_SIZE", 10)
+    monkeypatch.setattr(waiting_events, "RANGE_SIZE", 5)
+    admin = world.service("acme", "admin", ["tenant:events:cancel"])
+    agent.post("events", {"events": [build_event(agent, {}) | fields] * 35})
+    engine, search_envelope, totals = world.state.database.engine, Mock(return_value=0), [0]
+    event.listen(engine, "checkout", lambda db, *_: db.create_function("instr", 2, search_envelope))
+    event.listen(engine, "checkin", lambda *_: totals.append(search_envelope.call_count))
+    admin.call_json("POST", "admin/events/cancel", filter={"producer": "admin"}, reason="Faulty.")
+    engine.dispose()
+    assert totals[-1] == 35
+    assert max(after - before for before, after in pairwise(totals)) == 10

@@ -21,13 +21,14 @@ from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_
 from blueprints.console.quarantine.jobs import start_job_once
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest
-from restante.bulk.waiting_events import WaitingFilter, check_names
+from restante.bulk.waiting_events import WaitingFilter, check_names, select_waiting
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
+from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("bulk_cancel", __name__)
 
@@ -48,23 +49,25 @@ _OTHER_FIELDS = ("event", "selected", "why", COUNTED_AT_FIELD, CSRF_FIELD, forms
 
 
 @blueprint.get("/events/cancel")
-@permission_required(Permission.EVENTS_CANCEL)
-def confirm(session: Session) -> Response:
+@permission_required(Permission.EVENTS_CANCEL, own_transactions=True)
+def confirm() -> Response:
     """Show a dry run for the selected events, or for the filter."""
-    return _render_form(session, request.args)
+    return _render_form(request.args)
 
 
 @blueprint.post("/events/cancel")
-@permission_required(Permission.EVENTS_CANCEL)
-def start(session: Session) -> Response:
+@permission_required(Permission.EVENTS_CANCEL, own_transactions=True)
+def start() -> Response:
     """Start the job. Events that were published after the dry run are not cancelled."""
     form = request.form
     if message := forms.check_reason():
-        return _render_form(session, form, forms.FormError(errors={"why": message}))
+        return _render_form(form, forms.FormError(errors={"why": message}))
     try:
-        return start_job_once(session, _build_request(session, form, forms.read_reason()))
+        chosen = run_transaction(lambda session: _build_filter(session, form))
+        job_request = _build_request(chosen, forms.read_reason())
+        return run_transaction(lambda session: start_job_once(session, job_request))
     except (NotFound, ValidationFailed) as error:
-        return _render_form(session, form, forms.FormError(errors=_describe(error)))
+        return _render_form(form, forms.FormError(errors=_describe(error)))
 
 
 def _read_filters(fields: MultiDict[str, str]) -> dict[str, str]:
@@ -99,8 +102,8 @@ def _invalid(name: str, message: str) -> forms.InvalidInput:
     return forms.InvalidInput(detail, back_url=url_for("console.events.index"))
 
 
-def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -> BulkRequest:
-    """Build the job's request. Raise NotFound or ValidationFailed for a value that is wrong."""
+def _build_filter(session: Session, fields: MultiDict[str, str]) -> WaitingFilter:
+    """Build the job's filter. Raise NotFound or ValidationFailed for a value that is wrong."""
     filters, now = _read_filters(fields), database_now(session)
     state = next((state for state in STATES if state == filters.get("state")), None)
     if "state" in filters and state is None:
@@ -129,7 +132,12 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
         published_by=counted_at,
     )
     check_names(session, current_user.admin.tenant_id, chosen)
-    return BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=reason)
+    return chosen
+
+
+def _build_request(chosen: WaitingFilter, reason: str) -> BulkRequest:
+    selection = select_waiting(app_state().database, current_user.admin, chosen)
+    return BulkRequest(action=BulkAction.CANCEL, chosen=selection, reason=reason)
 
 
 def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
@@ -144,30 +152,31 @@ def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
     }
 
 
-def _render_form(
-    session: Session, fields: MultiDict[str, str], error: forms.FormError | None = None
-) -> Response:
+def _render_form(fields: MultiDict[str, str], error: forms.FormError | None = None) -> Response:
     admin, preview, chosen = current_user.admin, None, None
     filters, event_ids = _read_filters(fields), _read_event_ids(fields)
     try:
         if filters or event_ids:
-            job_request = _build_request(session, fields, "")
-            preview, chosen = jobs.preview_job(session, admin, job_request), job_request.chosen
+            chosen = run_transaction(lambda session: _build_filter(session, fields))
+            job_request = _build_request(chosen, "")
+            preview = run_transaction(lambda session: jobs.preview_job(session, admin, job_request))
     except (NotFound, ValidationFailed) as exc:
         error = forms.FormError(errors=_describe(exc), status=422 if error else 200)
     inboxes = preview.inboxes[:MAX_LISTED_INBOXES] if preview else ()
-    return render_form(
-        "console/inboxes/bulk_cancel.html",
-        error=error,
-        text_filters=TEXT_FILTERS,
-        time_filters=TIME_FILTERS,
-        filters=filters,
-        chosen=chosen,
-        event_ids=[encode_id(Prefix.EVENT, event_id) for event_id in event_ids],
-        preview=preview,
-        inboxes=inboxes,
-        names=load_names(session, [agent_id for agent_id, _ in inboxes]),
-        reason=request.form.get("why", "")[: forms.MAX_REASON_LENGTH],
-        max_reason_length=forms.MAX_REASON_LENGTH,
-        max_filter_length=MAX_VALUE_LENGTH,
+    return run_transaction(
+        lambda session: render_form(
+            "console/inboxes/bulk_cancel.html",
+            error=error,
+            text_filters=TEXT_FILTERS,
+            time_filters=TIME_FILTERS,
+            filters=filters,
+            chosen=chosen,
+            event_ids=[encode_id(Prefix.EVENT, event_id) for event_id in event_ids],
+            preview=preview,
+            inboxes=inboxes,
+            names=load_names(session, [agent_id for agent_id, _ in inboxes]),
+            reason=request.form.get("why", "")[: forms.MAX_REASON_LENGTH],
+            max_reason_length=forms.MAX_REASON_LENGTH,
+            max_filter_length=MAX_VALUE_LENGTH,
+        )
     )

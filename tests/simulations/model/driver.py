@@ -19,7 +19,7 @@ from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
 from restante.bulk.jobs import BulkRequest, start_job
-from restante.bulk.waiting_events import WaitingFilter
+from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
 from restante.coordination.turn import Turn, take_turn
@@ -425,7 +425,8 @@ class Driver:
         self._triage(BulkAction.DISCARD, [self.ids[name]])
 
     def cancel_waiting(self, agent: str) -> None:
-        self._triage(BulkAction.CANCEL, WaitingFilter(recipient=self.agents[agent].public_id))
+        filters = WaitingFilter(recipient=self.agents[agent].public_id)
+        self._triage(BulkAction.CANCEL, select_waiting(self.database, self.admin, filters))
 
     def _triage(self, action: BulkAction, chosen: Any, **options: Any) -> None:
         request = BulkRequest(action=action, chosen=chosen, reason=REASON, **options)
