@@ -192,7 +192,7 @@ def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
     ranges = select(Inbox.recipient_id, Inbox.tenant_id, first, last).where(condition)
     inboxes = ranges.distinct().subquery("inboxes")  # DISTINCT makes it find each range only once.
     key = (inboxes.c.recipient_id, Project.project_id, _STATES.c.state)
-    queue = _select_queue(*key)
+    queue, projects_and_states = _select_queue(*key), Project.__table__.join(_STATES, true())
     return (
         select(
             *key,
@@ -200,9 +200,7 @@ def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
             _select_first_number(queue).label("sequence_number"),
         )
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .select_from(
-            inboxes.join(Project, Project.tenant_id == inboxes.c.tenant_id).join(_STATES, true())
-        )
+        .join_from(inboxes, projects_and_states, Project.tenant_id == inboxes.c.tenant_id)
         .where(Project.project_id.between(inboxes.c.first_id, inboxes.c.last_id))
         .where(queue.add_columns(entry.rank).limit(1).scalar_subquery().is_not(None))
     )
