@@ -147,10 +147,13 @@ class Relay:
         self._is_crowded = acquired.is_crowded
         return acquired
 
-    def run_lease(self, lease: scheduler.CallbackLease) -> int:
+    def run_lease(
+        self, lease: scheduler.CallbackLease, on_due: Callable[[], None] = lambda: None
+    ) -> int:
         """Send a leased callback's deliveries, and return how many were sent.
 
-        Stops when nothing is left, a delivery fails, or the lease must give up its slot.
+        Stops when nothing is left, a delivery fails, or the lease must give up its slot. In the last
+        case the callback is due again at once, and `on_due` is called.
         """
         window = DeliveryWindow(lease.concurrency, lease.callback.max_in_flight, self.clock)
         try:
@@ -167,6 +170,8 @@ class Relay:
             raise window.error
         if window.has_lease:
             self._end_lease(lease, window.size, idle=is_idle)
+            if not is_idle:
+                on_due()
         return window.sent
 
     def stop(self) -> None:

@@ -64,6 +64,7 @@ class Job:
         self.cursor = b""
         self.failures = 0
         self._stopping = threading.Event()
+        self._wakeup = threading.Event()
         self._thread: threading.Thread | None = None
         self._waiter: threading.Thread | None = None
 
@@ -118,9 +119,14 @@ class Job:
         thread.start()
         self._thread = thread  # Set last, so that `stop` never joins an unstarted thread.
 
+    def wake(self) -> None:
+        """End the loop's current pause, or skip the next one if a pass is running."""
+        self._wakeup.set()
+
     def request_stop(self) -> None:
         """Ask the loop to end after its current pass."""
         self._stopping.set()
+        self.wake()
 
     def stop(self, *, timeout_seconds: float = 5.0) -> None:
         """Stop the loop, wait for it to end, and call `finish`."""
@@ -135,7 +141,7 @@ class Job:
         retry_seconds = min(self.pause_seconds, MAX_RETRY_SECONDS)
         # A random first pause spreads out copies that start at the same time.
         pause = random.uniform(0, min(self.pause_seconds, 1.0))  # noqa: S311 - jitter
-        while not self._stopping.wait(pause):
+        while self._wait_for_next_pass(pause):
             try:
                 pause = self._run_if_due()
             except CommitsLost:  # It has been logged once.
@@ -149,6 +155,12 @@ class Job:
                 log_failure(message, "job_failed", error, name_=self.name, times=self.failures)
                 continue
             self.failures = 0
+
+    def _wait_for_next_pass(self, seconds: float) -> bool:
+        """Pause, and return False if the loop must end."""
+        self._wakeup.wait(seconds)
+        self._wakeup.clear()
+        return not self.is_stopping
 
     def _run_if_due(self) -> float:
         """Do one pass unless its work is not due yet, and return the seconds to pause."""

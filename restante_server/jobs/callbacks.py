@@ -92,7 +92,7 @@ class WebhookJob(Job):
 
     def _deliver(self, lease: scheduler.CallbackLease) -> int:
         try:
-            return self._relay.run_lease(lease)
+            return self._relay.run_lease(lease, on_due=self.wake)
         except Exception as error:  # noqa: BLE001 - Nothing else would report it.
             message = "Could not deliver a webhook."
             log_failure(message, "callback_send_failed", error, callback=lease.callback.public_id)

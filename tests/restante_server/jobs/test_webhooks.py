@@ -1,4 +1,4 @@
-"""Test that a hanging webhook receiver does not delay other receivers."""
+"""Test that a hanging webhook receiver does not delay others, and that a backlog keeps moving."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import Mock
 
 import orjson
 import pytest
@@ -79,3 +80,27 @@ def test_receivers_that_hang_delay_no_other(
     assert not any(map(is_done, boxes[:HANGING_COUNT]))
     receiver.may_answer.set()
     wait_until(lambda: all(map(is_done, boxes)), "those that hung go on")
+
+
+def test_backlog_continues_without_a_pause_after_each_lease(
+    hooks: Hooks, database: TestDatabase, service: WebhookJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante.callbacks.relay.MAX_DELIVERIES_PER_LEASE", 1)
+    monkeypatch.setattr(service, "next_pause", lambda: 3_600)
+    service.due = None  # Otherwise a pause lasts at most a second.
+    box = make_tenant(database).agent(verbs=VERBS)
+    hooks.active(box)
+    box.publish_many([box.publication()] * 4)
+    service.start()
+    wait_until(lambda: is_done(box), "the whole backlog")
+
+
+def test_lease_that_empties_its_inbox_causes_no_extra_pass(
+    hooks: Hooks, database: TestDatabase, service: WebhookJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "wake", wake := Mock())
+    box = make_tenant(database).agent(verbs=VERBS)
+    hooks.active(box)
+    box.publish()
+    assert service.run_once()["sent"] == 1
+    wake.assert_not_called()
