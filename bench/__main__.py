@@ -24,7 +24,7 @@ from bench.harness.databases import NAMES, read_settings, start_backend
 from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.system import MachineLoad
 from bench.peers import PEERS
-from bench.scenarios import connected, idle, noisy_neighbor, returning, snapshot, worker
+from bench.scenarios import connected, idle, noisy_neighbor, relays, returning, snapshot, worker
 
 
 class Scenario(NamedTuple):
@@ -43,6 +43,7 @@ class Scenario(NamedTuple):
 
 SCENARIOS = {
     "worker": Scenario(worker.run, list(NAMES), list(PEERS)),
+    "relays": Scenario(relays.run, ["sqlite", "mariadb"]),
     "returning": Scenario(returning.run, ["sqlite"], ["nats"]),
     "connected": Scenario(connected.run, ["sqlite"], ["nats"], tuned=False),
     "idle": Scenario(idle.run, list(NAMES), tuned=False),
@@ -115,7 +116,7 @@ def _make_parser() -> argparse.ArgumentParser:
             help=f"{meaning} (default: {','.join(default) or 'depends on the scenario'})",
         )
     add("--short", action="store_true", help="use one round and shorter measurements")
-    add("--rounds", type=int, help="rounds for worker, and for latencies (default: 5)")
+    add("--rounds", type=int, help="rounds for worker, relays and latencies (default: 5)")
     add(
         "--seconds",
         type=float,

@@ -15,6 +15,7 @@ from bench.harness.clients import HTTPClient, complete_events
 from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
+from bench.report import format_ms
 from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent
 from tests.support.databases.group import start_group
 from tests.support.databases.servers import DatabaseServer, start
@@ -45,7 +46,7 @@ def main() -> None:
         app = stack.enter_context(closing(RestanteServer(server, folder)))
         _print_empty_claim_cost(server, app)
         _print_storage(server, app)
-        print(f"{'':42}{'events/s':>10}{'p99 ms':>9}   CPU µs per event: database, web")
+        print(f"{'':42}{'events/s':>10}{'p99':>12}   CPU µs per event: database, web")
         for batch in map(int, filter(None, args.batches.split(","))):
             for inboxes in (CLIENTS, 1):
                 _print_throughput(app, inboxes, batch, args.seconds)
@@ -77,7 +78,7 @@ def _print_throughput(app: RestanteServer, inboxes: int, batch: int, seconds: fl
         database_us, web_us = phase.cpu_us["database"], phase.cpu_us["web"]
         print(
             f"  {CLIENTS} clients, {inboxes:>2} inboxes, {label:>11} b{batch:<4}{phase.rate:>10,.0f}"
-            f"{phase.p99_ms:>9.0f}   {database_us:,.0f}, {web_us:,.0f}   {load.to_dict()}"
+            f"{format_ms(phase.p99_ms):>12}   {database_us:,.0f}, {web_us:,.0f}   {load.to_dict()}"
         )
 
 

@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[1]
 RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
 PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
 CHART = ROOT / "docs/images/performance.svg"
-SCENARIOS = ("worker", "returning", "connected", "noisy_neighbor", "snapshot", "idle")
+SCENARIOS = ("worker", "relays", "returning", "connected", "noisy_neighbor", "snapshot", "idle")
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
 CPU_PARTS = ("client", "web", "database")
@@ -50,6 +50,7 @@ def build_files(results: Results) -> dict[Path, str]:
         "summary": format_summary(worker),
         "worker": format_worker(worker),
         "latency": format_latency(worker),
+        "relays": format_relays(results["relays"]["results"]),
         "returning": format_returning(results["returning"]["results"]),
         "connected": format_connected(results["connected"]["results"]),
         "noisy_neighbor": format_noisy_neighbor(results["noisy_neighbor"]["results"]),
@@ -98,7 +99,7 @@ def format_summary(worker: Result) -> str:
         ["Worker", "Events per second", "From publish to an idle worker"],
         [
             [row["system"], f"{row['rate']:,.0f}", f"{row['idle_ms']:.1f} ms"]
-            for row in worker["rows"]
+            for row in _list_rows_with_latency(worker)
         ],
     )
 
@@ -121,10 +122,20 @@ def format_latency(worker: Result) -> str:
     return _format_table(
         ["System", "Steady flow", "Idle worker", "Idle worker, bare Flask"],
         [
-            [row["system"], *(f"{row[key]:.1f} ms" if row[key] else "-" for key in keys)]
-            for row in worker["rows"]
+            [row["system"], *(format_ms(row[key]) for key in keys)]
+            for row in _list_rows_with_latency(worker)
         ],
     )
+
+
+def format_relays(results: Sequence[Result]) -> str:
+    """Format the rates of the outbox relay and of one callback, by database."""
+    rows = [
+        [f"{label}, {NAMES[result['kind']]}", _format_rate(result[key]), _format_cpu(result[key])]
+        for key, label in (("outbox", "Outbox relay"), ("callback", "Callback"))
+        for result in results
+    ]
+    return _format_table(["Transport", "Events per second", "CPU µs per event"], rows)
 
 
 def format_returning(results: Result) -> str:
@@ -154,14 +165,21 @@ def format_connected(results: Result) -> str:
 
 
 def format_noisy_neighbor(results: Sequence[Result]) -> str:
-    """Format the quiet tenant's latencies and errors, by database and flood."""
-    cells = ("{p50_ms:,.1f} ms", "{p99_ms:,.0f} ms", "{max_ms:,.0f} ms", "{errors}")
+    """Format the quiet tenant's latencies and errors, by database, flood and kind of connection."""
     rows = [
-        [f"{NAMES[result['kind']]}, {name}", *(cell.format_map(flood) for cell in cells)]
+        [
+            f"{NAMES[result['kind']]}, {name}",
+            connection,
+            f"{flood[connection]['requests']:,}",
+            *(format_ms(flood[connection][key]) for key in ("p50_ms", "p95_ms", "max_ms")),
+            f"{flood[connection]['errors']:,}",
+        ]
         for result in results
         for name, flood in {"none": result["quiet"], **result["floods"]}.items()
+        for connection in ("open", "new")
     ]
-    table = _format_table(["Flood", "Median", "99th percentile", "Slowest", "Errors"], rows)
+    header = ["Flood", "Connection", "Requests", "Median", "95th percentile", "Slowest", "Errors"]
+    table = _format_table(header, rows)
     peak_mib = max(result["peak_rss_mib"] for result in results)
     return f"{table}\n\nThe peak memory of a server process was {peak_mib} MiB."
 
@@ -223,7 +241,7 @@ def draw_chart(worker: Result) -> str:
         ("Events per second while draining a backlog (more is better)", "rate", "{:,.0f}"),
         ("Median time from publish to an idle worker (less is better)", "idle_ms", "{:.1f} ms"),
     )
-    rows = worker["rows"]
+    rows = _list_rows_with_latency(worker)
     shapes, sentences, y = [], [], 0
     for heading, key, template in panels:
         y += 36
@@ -258,6 +276,16 @@ def draw_chart(worker: Result) -> str:
         + "".join(f"  {element}\n" for element in elements)
         + "</svg>\n"
     )
+
+
+def format_ms(milliseconds: float | None) -> str:
+    """Format a latency. None stands for a percentile that had too few samples."""
+    return "-" if milliseconds is None else f"{milliseconds:,.1f} ms"
+
+
+def _list_rows_with_latency(worker: Result) -> list[Result]:
+    """Return one row for each system, without the further rows for ordering keys."""
+    return [row for row in worker["rows"] if "idle_ms" in row]
 
 
 def _format_systems(results: Result, columns: Mapping[str, str]) -> str:

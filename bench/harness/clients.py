@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import itertools
+import secrets
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,6 +26,16 @@ def generate_payloads(series: int) -> Iterator[bytes]:
     for number in itertools.count(series * 10_000_000):
         head = b'{"id":%d,"type":"bench","text":"' % number
         yield head + b"x" * (PAYLOAD_BYTES - len(head) - 2) + b'"}'
+
+
+def new_key() -> str:
+    """Return an idempotency key or an ordering key. It is random, like a webhook's delivery ID."""
+    return secrets.token_hex(16)
+
+
+def build_result(payload: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the result of handling an event, which differs from that of other events."""
+    return {"handled": payload["id"]}
 
 
 class Publisher(Protocol):
@@ -75,9 +86,13 @@ class HTTPConnection:
 
 
 class HTTPClient:
-    """Uses the HTTP API, with one request for each operation."""
+    """Uses the HTTP API, with one request for each operation.
 
-    def __init__(self, port: int, agent: Agent) -> None:
+    Each event has its own idempotency key and result. With `ordered`, it also has its own ordering key.
+    """
+
+    def __init__(self, port: int, agent: Agent, *, ordered: bool = False) -> None:
+        self._keys = ("idempotency_key", "ordering_key") if ordered else ("idempotency_key",)
         self._port, self._connection = port, HTTPConnection(port)
         self.agent, self._agent_id = agent, agent.id
         self._signer: Signer | None = None
@@ -89,10 +104,11 @@ class HTTPClient:
                 "project": PROJECT,
                 "type": "bench",
                 "payload": orjson.Fragment(body),
+                **{name: new_key() for name in self._keys},
             }
             for body in bodies
         ]
-        created = self._post("/api/v1/events", {"events": events}, self.agent.producer_token)
+        created = self.post("/api/v1/events", {"events": events}, self.agent.producer_token)
         if len(created["events"]) != len(bodies):
             raise RuntimeError("Some events were not published.")
 
@@ -121,9 +137,9 @@ class HTTPClient:
 
     def _post_as_agent(self, path: str, body: dict[str, Any]) -> Any:
         path = f"/api/v1/agents/{self._agent_id}/{path}"
-        return self._post(path, body, self.agent.token, self._signer)
+        return self.post(path, body, self.agent.token, self._signer)
 
-    def _post(
+    def post(
         self, path: str, body: dict[str, Any], token: str, signer: Signer | None = None
     ) -> Any:
         content = orjson.dumps(body)
@@ -134,7 +150,14 @@ class HTTPClient:
 
 
 def _build_acks(claimed: Sequence[Any]) -> list[dict[str, Any]]:
-    return [{"event_id": e["event_id"], "claim_generation": e["claim_generation"]} for e in claimed]
+    return [
+        {
+            "event_id": e["event_id"],
+            "claim_generation": e["claim_generation"],
+            "result": build_result(e["payload"]),
+        }
+        for e in claimed
+    ]
 
 
 def _check_acks(response: Mapping[str, Any], count: int) -> None:

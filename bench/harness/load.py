@@ -87,13 +87,14 @@ class Phase:
 
     Attributes:
         seconds: From the first client's start to the last client's end.
+        p99_ms: None if there were too few requests.
         cpu_seconds: The CPU time of all clients together ("client"), and of each kind of server.
 
     """
 
     events: int
     seconds: float
-    p99_ms: float
+    p99_ms: float | None
     cpu_seconds: Mapping[str, float]
 
     @property
@@ -216,7 +217,7 @@ def _combine(phases: Sequence[_ClientPhase]) -> Phase:
     return Phase(
         events=sum(phase.events for phase in phases),
         seconds=max(phase.end for phase in phases) - min(phase.start for phase in phases),
-        p99_ms=1000 * percentile(latencies, 0.99),
+        p99_ms=percentile((1000 * seconds for seconds in latencies), 99),
         # Only the first client measures the servers.
         cpu_seconds=phases[0].cpu_seconds | {"client": client_cpu},
     )

@@ -24,12 +24,16 @@ Statuses = dict[str, Counter[str]]
 
 @dataclass(frozen=True)
 class RawRequest:
-    """An encoded request. The body of a slow one is sent at 5 KiB per second."""
+    """An encoded request. The body of a slow one is sent at 5 KiB per second.
+
+    A script connects after the `delay_seconds` of its first request.
+    """
 
     kind: str
     head: bytes
     body: bytes
     slow: bool = False
+    delay_seconds: float = 0.0
 
     @classmethod
     def build(
@@ -80,6 +84,7 @@ def _main(port: int, scripts: Sequence[Sequence[RawRequest]], pipe: Connection) 
 
 
 async def _repeat(port: int, script: Sequence[RawRequest], statuses: Statuses) -> None:
+    await asyncio.sleep(script[0].delay_seconds)
     requests = cycle(script)
     while True:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, limit=_PIECE_BYTES)

@@ -13,6 +13,8 @@ from bench.harness.system import wait_for_idle_cpu
 
 Result = dict[str, Any]
 """One set of measurements, as it appears in the JSON result file."""
+MIN_TAIL_SAMPLES = 10
+"""A percentile needs this many samples at or above it: 200 in all for p95, and 1,000 for p99."""
 
 
 @dataclass(frozen=True)
@@ -69,7 +71,8 @@ class Context:
         wait_for_idle_cpu(self.args.quiet_seconds)
 
 
-def percentile(values: Iterable[float], fraction: float) -> float:
-    """Return a percentile without interpolation. Pass 0.99 for p99."""
+def percentile(values: Iterable[float], percent: int) -> float | None:
+    """Return a percentile without interpolation, or None if there are too few samples for it."""
     ordered = sorted(values)
-    return ordered[min(len(ordered) - 1, int(fraction * len(ordered)))]
+    tail = len(ordered) * (100 - percent) // 100
+    return ordered[-tail] if tail >= MIN_TAIL_SAMPLES else None

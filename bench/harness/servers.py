@@ -6,6 +6,7 @@ import base64
 import json
 import os
 import time
+from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
@@ -23,8 +24,9 @@ from restante.accounts.tenants import create_tenant
 from restante.auth.access_tokens import LIFETIME_SECONDS, Claims, sign
 from restante.auth.server_keys import TokenKeys
 from restante.ids import new_id, new_ids
+from restante.lifecycle import State
 from restante.models.accounts import Client, PrincipalKind
-from restante.models.inbox import Inbox
+from restante.models.inbox import Inbox, InboxEvent
 from restante.permissions.scopes import parse_scopes
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
@@ -40,11 +42,18 @@ DATABASE = "bench"
 class RestanteServer:
     """`restante serve` on a new database with one tenant, project and producer."""
 
-    def __init__(self, backend: Backend, parent: Path, *, require_signatures: bool = False) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        parent: Path,
+        *,
+        require_signatures: bool = False,
+        settings: Mapping[str, str] | None = None,
+    ) -> None:
         self.backend, self.folder = backend, parent / f"{backend.kind}-web"
         self.folder.mkdir()
         self.url = backend.create_database(DATABASE)
-        settings = {"RESTANTE_INSTANCE": str(self.folder / "instance")}
+        settings = {"RESTANTE_INSTANCE": str(self.folder / "instance"), **(settings or {})}
         RestanteCommand(self.url, settings=settings).upgrade()
         self.database = Database(make_engine(self.url, slots=2, busy_seconds=10))
         # A forked process must open its own connections.
@@ -67,6 +76,16 @@ class RestanteServer:
             self.producer.public_id, self.producer.client_secret, PRODUCER_SCOPES
         )
         return self.database.run(lambda s: self._insert_agents(s, count, producer_token))
+
+    def count_unacked(self, agent: Agent) -> int:
+        """Use the driver, because a transaction of the engine takes SQLite's write lock."""
+        with closing(self.database.engine.raw_connection()) as connection:
+            cursor = connection.cursor()
+            cursor.execute(
+                f"SELECT COUNT(*) FROM {InboxEvent.__tablename__} WHERE"
+                f" recipient_id = x'{agent.raw_id.hex()}' AND state <> {State.COMPLETED:d}"
+            )
+            return cursor.fetchall()[0][0]
 
     def worker_pids(self) -> list[int]:
         return self.served.worker_pids()

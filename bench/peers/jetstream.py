@@ -16,6 +16,7 @@ import uvloop
 from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, RetentionPolicy, StorageType
 
+from bench.harness.clients import new_key
 from bench.peers.base import (
     PASSWORD,
     PREFETCH,
@@ -168,7 +169,12 @@ class JetStreamClient:
 
     @blocking
     async def publish(self, bodies: Sequence[bytes]) -> None:
-        sent = [await self.stream.publish_async(f"{STREAM}.{self.name}", body) for body in bodies]
+        sent = [
+            await self.stream.publish_async(
+                f"{STREAM}.{self.name}", body, headers={"Nats-Msg-Id": new_key()}
+            )
+            for body in bodies
+        ]
         await asyncio.gather(*sent)
 
     @blocking

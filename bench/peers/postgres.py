@@ -15,6 +15,7 @@ from pgqueuer.adapters.drivers.asyncpg import AsyncpgDriver
 from pgqueuer.core.qm import QueueManager
 from pgqueuer.queries import Queries
 
+from bench.harness.clients import new_key
 from bench.peers.base import (
     Handler,
     Peer,
@@ -90,7 +91,12 @@ class PGQueuerClient:
     @blocking
     async def publish(self, bodies: Sequence[bytes]) -> None:
         count = len(bodies)
-        created = await self.queries.enqueue([self.entrypoint] * count, list(bodies), [0] * count)
+        created = await self.queries.enqueue(
+            [self.entrypoint] * count,
+            list(bodies),
+            [0] * count,
+            dedupe_key=[new_key() for _ in bodies],
+        )
         if len(created) != count:
             raise RuntimeError("Some jobs were not published.")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import closing
 from datetime import timedelta
 from functools import partial
 from unittest.mock import patch
@@ -11,7 +10,14 @@ from unittest.mock import patch
 from sqlalchemy import func, select
 
 import restante_agent
-from bench.harness.clients import PROJECT, Agent, HTTPClient, generate_batches
+from bench.harness.clients import (
+    PROJECT,
+    Agent,
+    HTTPClient,
+    build_result,
+    generate_batches,
+    new_key,
+)
 from bench.harness.databases import NAMES, read_settings
 from bench.harness.servers import RestanteServer
 from bench.peers.base import Handler, Peer, WorkerQueue
@@ -19,7 +25,6 @@ from bench.peers.restante_idle import IdleStreams
 from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.publish import publish
-from restante.lifecycle import State
 from restante.models.inbox import InboxEvent
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
@@ -29,11 +34,11 @@ BACKLOG_AGE = timedelta(weeks=1)
 
 
 class RestantePeer(Peer):
-    """Uses the HTTP API, with one inbox per agent."""
+    """Uses the HTTP API, with one inbox per agent. With `ordered`, each event has an ordering key."""
 
-    def __init__(self, app: RestanteServer) -> None:
-        self.app = app
-        self.title = TITLES[app.backend.kind]
+    def __init__(self, app: RestanteServer, *, ordered: bool = False) -> None:
+        self.app, self._ordered = app, ordered
+        self.title = TITLES[app.backend.kind] + (", with ordering keys" if ordered else "")
         if app.backend.kind != "sqlite":  # On SQLite, Restante always syncs.
             settings = read_settings(app.backend)
             self.durable = settings["innodb_flush_log_at_trx_commit"] == "1" and (
@@ -56,7 +61,11 @@ class RestantePeer(Peer):
             for payloads in generate_batches(count, 1_000):
                 batch = [
                     Publication(
-                        recipients=(agent.raw_id,), project=PROJECT, type="bench", payload=payload
+                        recipients=(agent.raw_id,),
+                        project=PROJECT,
+                        type="bench",
+                        payload=payload,
+                        idempotency_key=new_key(),
                     )
                     for payload in payloads
                 ]
@@ -74,23 +83,20 @@ class RestantePeer(Peer):
         return self.app.server_pids()
 
     def _build_queue(self, agent: Agent) -> WorkerQueue:
+        return WorkerQueue(
+            partial(HTTPClient, self.app.port, agent, ordered=self._ordered),
+            partial(self._run_worker, agent),
+            partial(self.app.count_unacked, agent),
+        )
+
+    def _run_worker(self, agent: Agent, handle: Handler) -> None:
         state_dir = self.app.folder / agent.id
+        credentials = (self.app.served.url, agent.id, agent.client_secret)
+        client = restante_agent.Client(*credentials, state_dir=state_dir)
+        restante_agent.Agent(client, partial(handle_with_result, handle), state_dir=state_dir).run()
 
-        def run_worker(handle: Handler) -> None:
-            credentials = (self.app.served.url, agent.id, agent.client_secret)
-            client = restante_agent.Client(*credentials, state_dir=state_dir)
-            restante_agent.Agent(
-                client, lambda delivery: handle(delivery.event.payload), state_dir=state_dir
-            ).run()
 
-        def count_unacked() -> int:
-            """Use the driver, because a transaction of the engine takes SQLite's write lock."""
-            with closing(self.app.database.engine.raw_connection()) as connection:
-                cursor = connection.cursor()
-                cursor.execute(
-                    f"SELECT COUNT(*) FROM {InboxEvent.__tablename__} WHERE"
-                    f" recipient_id = x'{agent.raw_id.hex()}' AND state <> {State.COMPLETED:d}"
-                )
-                return cursor.fetchall()[0][0]
-
-        return WorkerQueue(partial(HTTPClient, self.app.port, agent), run_worker, count_unacked)
+def handle_with_result(handle: Handler, delivery: restante_agent.Delivery) -> object:
+    """Call the benchmark's handler, and return a result for the server to store."""
+    handle(delivery.event.payload)
+    return build_result(delivery.event.payload)

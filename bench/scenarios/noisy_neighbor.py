@@ -2,31 +2,34 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
-from http.client import HTTPException
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from functools import partial
 from itertools import chain, cycle, islice
-from typing import Any
 
 from bench import report
-from bench.harness.clients import Agent, HTTPClient, HTTPConnection, generate_payloads
+from bench.harness.clients import HTTPClient, HTTPConnection
 from bench.harness.databases import Backend
 from bench.harness.noise import Noise, RawRequest, Statuses
-from bench.harness.scenario import Context, Outcome, Result, Target, percentile
+from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import RestanteServer
 from bench.harness.system import peak_rss_kib
 from bench.scenarios.noisy_tenant import ORDINARY_KINDS, STRANGER_KINDS, NoisyTenant
+from bench.scenarios.quiet_tenant import CLIENTS, probe
 from tests.support.processes import raise_open_file_limit
 
 MAX_MEDIAN_RATIO = 5.0
+MAX_NEW_CONNECTION_RATIO = 2.0
+MIN_REQUESTS = 200
+"""The requests that a measurement needs on open connections, and again on new ones."""
 MAX_PEAK_RSS_MIB = 512
 CONNECTIONS = 64
 HELD_POLLS = 300
 """The long polls that the noisy tenant holds in addition to its 64 busy connections."""
-CYCLE_SECONDS = 0.05
-"""The quiet tenant publishes, claims and acknowledges one event in this time."""
+POLL_DELAY_SECONDS = 2.0
+"""The long polls connect when the flood already keeps the server busy, so they fill its listen queue."""
 WARMUP_SECONDS = 3.0
 
 
@@ -39,19 +42,35 @@ def run(context: Context) -> Outcome:
 def check(result: Result) -> Iterator[Target]:
     kind = result["kind"]
     for name, flood in result["floods"].items():
-        yield Target(f"{kind}: errors in the {name} flood", flood["errors"], 0)
-        if name in ("ordinary", "anonymous", *ORDINARY_KINDS, *STRANGER_KINDS):
-            yield Target(
-                f"{kind}: median in the {name} flood vs quiet",
-                flood["p50_ms"] / result["quiet"]["p50_ms"],
-                MAX_MEDIAN_RATIO,
-                detail=f"{flood['p50_ms']:.1f} vs {result['quiet']['p50_ms']:.1f} ms",
+        kept, new, where = flood["open"], flood["new"], f"in the {name} flood"
+        errors, first_error = (
+            kept["errors"] + new["errors"],
+            kept["first_error"] or new["first_error"],
+        )
+        yield Target(f"{kind}: errors {where}", errors, 0, detail=first_error)
+        requests = min(kept["requests"], new["requests"])
+        if requests < MIN_REQUESTS:
+            yield Target(f"{kind}: requests {where}", requests, MIN_REQUESTS, at_least=True)
+        elif name in ("ordinary", "anonymous", *ORDINARY_KINDS, *STRANGER_KINDS):
+            quiet_ms = result["quiet"]["open"]["p50_ms"]
+            yield _compare(
+                f"{kind}: median {where} vs quiet", kept["p50_ms"], quiet_ms, MAX_MEDIAN_RATIO
             )
+        else:
+            # A stall delays only one request of each client, so no percentile would show it.
+            for label, key in (("median", "p50_ms"), ("slowest", "max_ms")):
+                title = f"{kind}: {label} {where}, new vs open connections"
+                yield _compare(title, new[key], kept[key], MAX_NEW_CONNECTION_RATIO)
     yield Target(
         f"{kind}: peak memory of a worker with a noisy tenant, MiB",
         result["peak_rss_mib"],
         MAX_PEAK_RSS_MIB,
     )
+
+
+def _compare(name: str, measured_ms: float, reference_ms: float, bound: float) -> Target:
+    detail = f"{measured_ms:.1f} vs {reference_ms:.1f} ms"
+    return Target(name, measured_ms / reference_ms, bound, detail=detail)
 
 
 def check_flood(statuses: Statuses) -> None:
@@ -67,22 +86,24 @@ def check_flood(statuses: Statuses) -> None:
 
 
 def _measure(context: Context, backend: Backend) -> Result:
-    seconds = context.size(10, short=3)
     raise_open_file_limit(2 * (CONNECTIONS + HELD_POLLS))
-    with closing(RestanteServer(backend, context.folder)) as app:
-        agents = app.create_agents(4)
+    with closing(RestanteServer(backend, context.folder)) as app, ExitStack() as stack:
+        agents = app.create_agents(CLIENTS)
+        clients = [stack.enter_context(closing(HTTPClient(app.port, agent))) for agent in agents]
+        measure = partial(probe, clients, seconds=context.size(10, short=3), requests=MIN_REQUESTS)
         tenant = NoisyTenant(app)
         floods = _build_floods(tenant, context.args.noise)
         _render_documentation(app.port)
-        _probe(app.port, agents, _stop_after(WARMUP_SECONDS))
-        quiet = _probe(app.port, agents, _stop_after(seconds / 2))
+        probe(clients, seconds=WARMUP_SECONDS, requests=1)
+        quiet = measure()
         results = {}
         for name, scripts in floods.items():
             with closing(Noise(app.port, scripts)) as noise:
                 # The start of the flood counts too, because a real one comes without a warning.
-                results[name] = _probe(app.port, agents, _stop_after(seconds))
+                results[name] = measure()
                 statuses = noise.take_statuses()
             check_flood(statuses)
+            seconds = results[name]["seconds"]
             results[name]["noise_per_second"] = _count_served(statuses.values()) / seconds
             results[name]["noise_statuses"] = {k: dict(v) for k, v in sorted(statuses.items())}
         peak_kib = max(map(peak_rss_kib, app.worker_pids()))
@@ -118,50 +139,11 @@ def _build_scripts(
     """Give each connection one kind of request, so that a slow kind does not hold up the others."""
     requests = chain.from_iterable(zip(*(kinds[name] for name in chosen), strict=True))
     scripts = [[request] for request in islice(cycle(requests), CONNECTIONS)]
-    return scripts + [[tenant.build_poll()]] * (HELD_POLLS if "wake_polls" in chosen else 0)
+    poll = replace(tenant.build_poll(), delay_seconds=POLL_DELAY_SECONDS)
+    return scripts + [[poll]] * (HELD_POLLS if "wake_polls" in chosen else 0)
 
 
 def _count_served(statuses: Iterable[Counter[str]]) -> int:
     """Count the responses other than refusals and lost connections."""
     total = sum(statuses, Counter())
     return total.total() - total["429"] - total["503"] - total["none"]
-
-
-def _stop_after(seconds: float) -> Callable[[], bool]:
-    end = time.monotonic() + seconds
-    return lambda: time.monotonic() >= end
-
-
-def _probe(port: int, agents: Sequence[Agent], is_done: Callable[[], bool]) -> Result:
-    """Publish, claim and ack at a steady rate, on several connections so as to reach each worker."""
-    clients, payloads = [HTTPClient(port, agent) for agent in agents], generate_payloads(11)
-    latencies: list[float] = []
-    errors = 0
-
-    def timed(request: Callable[..., Any], argument: Any) -> Any:
-        start = time.perf_counter()
-        try:
-            return request(argument)
-        finally:
-            latencies.append(1_000 * (time.perf_counter() - start))
-
-    for client in cycle(clients):
-        if is_done():
-            break
-        start = time.monotonic()
-        try:
-            timed(client.publish, [next(payloads)])
-            timed(client.ack, timed(client.claim_exactly, 1))
-        except (RuntimeError, OSError, HTTPException):
-            errors += 1
-            client.close()
-        time.sleep(max(0, start + CYCLE_SECONDS - time.monotonic()))
-    for client in clients:
-        client.close()
-    return {
-        "requests": len(latencies),
-        "errors": errors,
-        "p50_ms": round(percentile(latencies, 0.5), 2),
-        "p99_ms": round(percentile(latencies, 0.99), 2),
-        "max_ms": round(max(latencies), 2),
-    }

@@ -18,7 +18,7 @@ from bench.harness.workers import HandlerLog, check_drained, start_worker, wait_
 from bench.peers import start_systems
 from bench.peers.bare_flask import start_bare_flask
 from bench.peers.base import Peer, Workspace
-from bench.peers.restante_http import TITLES
+from bench.peers.restante_http import TITLES, RestantePeer
 
 FIRST_BACKLOG, MAX_BACKLOG = 500, 90_000
 
@@ -46,7 +46,10 @@ def run(context: Context) -> Outcome:
 
     with ExitStack() as stack:
         peers, skipped = start_systems(context, stack)
-        comparison = Comparison(peers, skipped)
+        ordered = [
+            RestantePeer(peer.app, ordered=True) for peer in peers if isinstance(peer, RestantePeer)
+        ]
+        comparison = Comparison([*peers, *ordered], skipped)
         for number in range(context.args.rounds):
             for peer, trial in comparison.run_round(number, measure):
                 trials[peer.title].append(trial)
@@ -63,14 +66,14 @@ def run(context: Context) -> Outcome:
 def build_rows(
     trials: Mapping[str, Sequence[WorkerTrial]], bursts: Mapping[str, Bursts]
 ) -> Iterator[Result]:
-    """Yield each system's medians."""
+    """Yield each system's medians. A system that got no bursts has no latencies."""
     for system, own in trials.items():
         floor = bursts.get(f"{system}, floor")
         yield {
             "system": system,
             **summarize(own),
             "publish_rate": round(median(trial.publish_rate for trial in own)),
-            **summarize_latency(bursts[system]),
+            **(summarize_latency(bursts[system]) if system in bursts else {}),
             "floor_ms": summarize_latency(floor)["idle_ms"] if floor else None,
         }
 

@@ -118,6 +118,13 @@ def test_table_separates_the_first_event_of_a_burst_from_the_others(rows: list[R
     assert "| Restante on MySQL | 5.0 ms | 10.0 ms | 3.0 ms |" in page
 
 
+def test_row_for_ordering_keys_has_a_rate_but_no_latency(rows: list[Result]) -> None:
+    rows += build_rows({"With ordering keys": [WorkerTrial(700, {}, 800)]}, {})
+    results = {"rows": rows, "notes": []}
+    assert "| With ordering keys | 700 " in format_worker(results)
+    assert "ordering keys" not in format_latency(results) + draw_chart(results)
+
+
 def test_worker_on_mariadb_must_match_pgqueuer(rows: list[Result]) -> None:
     targets = [target.to_dict() for target in check(rows)]
     page = format_missed_targets({"worker": {"targets": targets}})
