@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
-from sqlalchemy import Select, bindparam, select, update
+from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
@@ -241,22 +241,17 @@ def renew_lease(session: Session, lease: CallbackLease) -> None:
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
     """Return whether the callback is still active and the lease is still its latest."""
-    query = _select_leased(lease).with_only_columns(Callback.callback_id)
-    return session.scalar(query.with_for_update() if locked else query) is not None
+    query = _LEASED_ID.with_for_update() if locked else _LEASED_ID
+    return session.scalar(query, _bind_lease(lease)) is not None
 
 
 def find_leased_callback(session: Session, lease: CallbackLease) -> Callback | None:
     """Reload a lease's callback, or return None if the lease is no longer current."""
-    return session.scalar(_select_leased(lease))
+    return session.scalar(_LEASED, _bind_lease(lease))
 
 
-def _select_leased(lease: CallbackLease) -> Select[Callback]:
-    return select(Callback).where(
-        Callback.callback_id == lease.callback.id,
-        Callback.lease_generation == lease.generation,
-        Callback.status == CallbackStatus.ACTIVE,
-        not_suspended(Callback),
-    )
+def _bind_lease(lease: CallbackLease) -> dict[str, Any]:
+    return {"callback": lease.callback.id, "generation": lease.generation}
 
 
 def _build_lease(hook: Callback, head: int) -> CallbackLease:
@@ -305,3 +300,10 @@ _ACTIVE_AGENTS = select(
     Client.default_project,
     Client.answered_by_people,
 ).where(Client.principal_id.in_(_IDS), Client.status == "active")
+_LEASED = select(Callback).where(
+    Callback.callback_id == bindparam("callback"),
+    Callback.lease_generation == bindparam("generation"),
+    Callback.status == CallbackStatus.ACTIVE,
+    not_suspended(Callback),
+)
+_LEASED_ID = _LEASED.with_only_columns(Callback.callback_id)
