@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from sqlalchemy import create_engine
 from sqlalchemy.orm import configure_mappers
 
-from restante.storage.statements import CompiledStatement
+from restante.storage.statements import BulkUpdate, CompiledStatement
 
 pytestmark = pytest.mark.quick
 
@@ -46,10 +46,13 @@ def test_every_validator_builds() -> None:
 
 def test_every_statement_compiles(module_values: list[Any]) -> None:
     configure_mappers()
-    statements = [value for value in module_values if type(value) is CompiledStatement]
+    statements = [
+        value for value in module_values if type(value) in (CompiledStatement, BulkUpdate)
+    ]
     assert len(statements) > 20
     dialects = [create_engine(f"{name}+pymysql://").dialect for name in ("mysql", "mariadb")]
     for statement in statements:
-        copy = CompiledStatement(statement._core)  # Other tests must compile for their own server.
-        assert copy._sqlite._template
-        assert all(map(copy._get_template, dialects))
+        # Other tests must compile for their own server.
+        copy = CompiledStatement(statement._sql._core)._sql
+        assert copy.sqlite._template
+        assert all(map(copy.get_template, dialects))
