@@ -317,9 +317,11 @@ def load_grants_by_principal(
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
             .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")
         )
-        for row in rows:
-            grants[row.principal_id].add(row.scope)
-    return {id_: parse_scopes(grants[id_]) for id_ in ids}
+        for principal_id, scope in rows:
+            grants[principal_id].add(scope)
+    texts = {id_: frozenset(grants[id_]) for id_ in ids}
+    parsed = {each: parse_scopes(each) for each in set(texts.values())}
+    return {id_: parsed[texts[id_]] for id_ in ids}
 
 
 def has_grant(slugs: Iterable[str], actions: Sequence[ScopeAction]) -> ColumnElement[bool]:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import cache
 
+from sqlalchemy import func
 from sqlalchemy.orm import Session
 
 from restante.accounts.grants import load_grants_by_principal
 from restante.accounts.projects import load_projects
-from restante.auth.credentials import load_usable_credentials
-from restante.models.auth import GRANTED
-from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.auth.credentials import select_usable_credentials
+from restante.models.auth import GRANTED, Credential, Login
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.permissions.token_scopes import resolve_login_scopes
 
 
@@ -24,12 +26,19 @@ def load_claimable_projects(
     """
     projects = load_projects(session, tenant_id)
     grants = load_grants_by_principal(session, agent_ids)
-    return {
-        agent_id: frozenset(
+
+    @cache  # Most agents of a fleet have the same grants.
+    def resolve(approved: str, granted: frozenset[Scope]) -> frozenset[bytes]:
+        return frozenset(
             projects[scope.project].id
-            for approved in {GRANTED if c.scopes is None else c.scopes for c in credentials}
-            for scope in resolve_login_scopes(approved, grants=grants[agent_id], slugs=projects)
+            for scope in resolve_login_scopes(approved, grants=granted, slugs=projects)
             if isinstance(scope, ProjectScope) and scope.action is ScopeAction.CLAIM
         )
-        for agent_id, credentials in load_usable_credentials(session, agent_ids).items()
-    }
+
+    claimable = dict.fromkeys(agent_ids, frozenset[bytes]())
+    query = select_usable_credentials(session, *agent_ids).with_only_columns(
+        Credential.principal_id, func.coalesce(Login.scopes, GRANTED)
+    )
+    for agent_id, approved in session.execute(query):
+        claimable[agent_id] |= resolve(approved, grants[agent_id])
+    return claimable

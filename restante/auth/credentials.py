@@ -7,7 +7,7 @@ take an `AdminCaller` also raise the errors of `AdminCaller.require`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
@@ -91,15 +91,9 @@ def list_credentials(
     return page.map(lambda row: row[0])
 
 
-def load_usable_credentials(
-    session: Session, agent_ids: Collection[bytes]
-) -> dict[bytes, list[Credential]]:
-    """Return each agent's live credentials, except for logins that their device has lost."""
-    query = _select_live(session, *agent_ids).where(Login.lost_at.is_(None))
-    found: dict[bytes, list[Credential]] = {agent_id: [] for agent_id in agent_ids}
-    for credential in session.scalars(query):
-        found[credential.principal_id].append(credential)
-    return found
+def select_usable_credentials(session: Session, *agent_ids: bytes) -> Select[Credential]:
+    """Select the agents' live credentials, except for logins that their device has lost."""
+    return _select_live(session, *agent_ids).where(Login.lost_at.is_(None))
 
 
 def read_credential(

@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import load_agents
 from restante.accounts.projects import load_projects
+from restante.auth.access import load_claimable_projects
 from restante.auth.ending_logins import list_ending_logins
 from restante.bulk.remaining import list_stopped_jobs
 from restante.callbacks import callbacks
@@ -55,7 +56,7 @@ from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measu
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.reporting.stats.snapshot import DepthSnapshot
-from restante.reporting.waits import InboxAccess, Wait, WaitReason, list_waits, load_access
+from restante.reporting.waits import Wait, WaitReason, list_waits, load_access
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
@@ -346,7 +347,7 @@ def _load_held_ids(
 ) -> set[bytes]:
     """Return the ids of the inboxes to check even if they are not among the deepest.
 
-    The search loads every agent that has pending events, so with a snapshot it runs only as often as a
+    The search checks every agent that has pending events, so with a snapshot it runs only as often as a
     full count.
     """
     quarter = slot_start(now, QUARTER_HOUR)
@@ -355,55 +356,74 @@ def _load_held_ids(
     if searched_in != quarter:
         held = _list_held_agents(session, tenant_id, depths[MAX_INBOXES:], now)
         # Others can overtake the deepest inboxes before the next search.
-        found = {agent.id for agent in held} | {
-            depth.recipient_id for depth in depths[:MAX_INBOXES]
-        }
+        found = set(held) | {depth.recipient_id for depth in depths[:MAX_INBOXES]}
         searches[tenant_id] = quarter, found
     return found
 
 
 def _list_held_agents(
     session: Session, tenant_id: bytes, depths: Sequence[InboxDepth], now: datetime
-) -> list[Client]:
-    """Return the owners of those inboxes that may need attention, up to MAX_INBOXES for each cause.
+) -> list[bytes]:
+    """Return the ids of those inboxes that may need attention, up to MAX_INBOXES for each cause.
 
     Explaining the waits of every inbox would be too slow, so a few queries narrow them down first.
     """
-    pending = {depth.recipient_id: depth.total for depth in depths if depth.total.pending}
+    pending = [depth for depth in depths if depth.total.pending]
     if not pending:
         return []
-    ids, access = list(pending), dict[bytes, InboxAccess]()
-    for start in range(0, len(ids), INBOXES_PER_BATCH):
-        agents = load_agents(session, tenant_id, ids[start : start + INBOXES_PER_BATCH])
-        access |= load_access(session, tenant_id, agents)
     values = {"tenant": tenant_id, "after": AT_ONCE, "until": now + EXPIRY_WARNING}
-    queues = [
-        (depth.recipient_id, group.project_id)
-        for depth in depths
-        for group in depth.pending_groups
-        if group.state == State.CLAIMABLE
-    ]
-    claimable = {agent_id for agent_id, _ in queues}
-    denied = {
-        agent_id for agent_id, project_id in queues if not access[agent_id].allows(project_id)
-    }
     with_timers = set(session.scalars(_WITH_NEAR_TIMERS, values))
-    by_cause = defaultdict[str, list[Client]](list)
-    for agent in (item.agent for item in access.values()):
-        if agent.status is ClientStatus.REMOVED:
-            continue
-        if agent.id in denied:
-            by_cause["unanswerable" if agent.answered_by_people else "access"].append(agent)
-        elif agent.paused:
-            by_cause["paused"].append(agent)
-        elif agent.id in claimable and not agent.answered_by_people:
-            if agent.id in with_timers:
-                by_cause["expiring"].append(agent)
-            elif now - (pending[agent.id].oldest_at or now) >= LONG_WAIT:
-                by_cause["overdue"].append(agent)
-    return [agent for found in by_cause.values() for agent in found[:MAX_INBOXES]]
+    by_cause = defaultdict[str, list[bytes]](list)
+    for start in range(0, len(pending), INBOXES_PER_BATCH):
+        batch = {depth.recipient_id: depth for depth in pending[start : start + INBOXES_PER_BATCH]}
+        agents = {row.principal_id: row for row in session.execute(_AGENTS, {"ids": list(batch)})}
+        queues = {
+            agent_id: {g.project_id for g in depth.pending_groups if g.state == State.CLAIMABLE}
+            for agent_id, depth in batch.items()
+            if agent_id in agents
+        }
+        claiming_ids = [agent_id for agent_id, agent in agents.items() if agent.may_claim]
+        denied = _list_denied(session, tenant_id, queues, claiming_ids)
+        for agent_id, project_ids in queues.items():
+            agent = agents[agent_id]
+            if agent_id in denied:
+                by_cause["unanswerable" if agent.answered_by_people else "access"].append(agent_id)
+            elif agent.paused:
+                by_cause["paused"].append(agent_id)
+            elif project_ids and not agent.answered_by_people:
+                if agent_id in with_timers:
+                    by_cause["expiring"].append(agent_id)
+                elif now - (batch[agent_id].total.oldest_at or now) >= LONG_WAIT:
+                    by_cause["overdue"].append(agent_id)
+    return [agent_id for found in by_cause.values() for agent_id in found[:MAX_INBOXES]]
 
 
+def _list_denied(
+    session: Session,
+    tenant_id: bytes,
+    queues: Mapping[bytes, set[bytes]],
+    claiming_ids: list[bytes],
+) -> set[bytes]:
+    """Return the agents in whose `queues` (project ids) some events cannot be handled by anyone.
+
+    The credentials of `claiming_ids` clear most agents, so only the others are loaded.
+    """
+    allowed = load_claimable_projects(session, tenant_id, claiming_ids)
+    doubtful = [id_ for id_, wanted in queues.items() if not wanted.issubset(allowed.get(id_, ()))]
+    if not doubtful:
+        return set()
+    access = load_access(session, tenant_id, load_agents(session, tenant_id, doubtful))
+    return {id_ for id_ in doubtful if not all(map(access[id_].allows, queues[id_]))}
+
+
+_AGENTS = select(
+    Client.principal_id,
+    Client.paused,
+    Client.answered_by_people,
+    ((Client.status == ClientStatus.ACTIVE) & ~Client.answered_by_people).label("may_claim"),
+).where(
+    Client.principal_id.in_(bindparam("ids", expanding=True)), Client.status != ClientStatus.REMOVED
+)
 _WITH_NEAR_TIMERS = (
     select(TimerEntry.recipient_id)
     .join(Inbox, Inbox.recipient_id == TimerEntry.recipient_id)

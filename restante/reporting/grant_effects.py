@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
-from restante.auth.credentials import load_usable_credentials
+from restante.auth.credentials import select_usable_credentials
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scopes
 from restante.permissions.token_scopes import expand_grants
 from restante.reporting.stats.depths import EMPTY, measure_depths
@@ -38,7 +38,7 @@ def describe_effects(
 
 
 def _describe_gains(session: Session, agent_id: bytes, gained: set[Scope]) -> Iterator[str]:
-    for credential in load_usable_credentials(session, [agent_id])[agent_id]:
+    for credential in session.scalars(select_usable_credentials(session, agent_id)).all():
         label, approved = credential.label, parse_scopes((credential.scopes or "").split())
         if credential.scopes is None:
             yield f"{label} can use the added scopes with its next access token."

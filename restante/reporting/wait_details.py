@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import load_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
-from restante.auth.credentials import load_usable_credentials
+from restante.auth.credentials import select_usable_credentials
 from restante.inbox.events import failures, lookup
 from restante.inbox.events.lookup import StoredRow
 from restante.models.accounts import Client, PrincipalKind
@@ -78,7 +78,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
             details.is_granted = not needed.isdisjoint(get_grants(session, agent.id))
             details.narrow_logins = [
                 login.label
-                for login in load_usable_credentials(session, [agent.id])[agent.id]
+                for login in session.scalars(select_usable_credentials(session, agent.id)).all()
                 if login.has_fixed_scopes
                 and needed.isdisjoint(parse_scopes(str(login.scopes).split()))
             ]
