@@ -55,6 +55,16 @@ def declare_tables(metadata: object) -> None:
         _declare_poison(metadata)
 
 
+@sa.event.listens_for(sa.Table, "column_reflect")
+def _normalize_empty_default(_inspector: Any, table: sa.Table, column: dict[str, Any]) -> None:
+    """Keep Alembic from seeing a changed default on MySQL, after a migration generated on SQLite.
+
+    That migration has the default `('')`, which MySQL reports as an expression.
+    """
+    if table.name == OUTBOX and column.get("default") == "(_utf8mb4'')":
+        column["default"] = "''"
+
+
 def _declare_outbox(metadata: sa.MetaData) -> None:
     sa.Table(
         OUTBOX,
