@@ -20,6 +20,9 @@ from typing import NamedTuple
 
 from restante_agent.errors import ConfigurationError
 
+MYSQL_EMPTY_EXPRESSION = "(_utf8mb4'')"
+"""How MySQL reports the default `('')`, which Alembic writes in a migration generated on SQLite."""
+
 OUTBOX = "restante_outbox"
 POISON = "restante_outbox_poison"
 INDEXES = (("queue", "id"), ("ordering_hash", "id"), ("sent_at",))

@@ -11,7 +11,15 @@ from sqlalchemy.types import NullType
 from restante_agent._internal.logs import log
 from restante_agent.outbox import schema
 from restante_agent.outbox.database import Database, DatabaseMisconfigured
-from restante_agent.outbox.schema import MYSQL, OUTBOX, POISON, POSTGRESQL, SQLITE, Column
+from restante_agent.outbox.schema import (
+    MYSQL,
+    MYSQL_EMPTY_EXPRESSION,
+    OUTBOX,
+    POISON,
+    POSTGRESQL,
+    SQLITE,
+    Column,
+)
 
 _INDEXES = "The relay's indexes exist"
 _FIND_UNSAFE_STORAGE = {
@@ -145,6 +153,8 @@ def _compare_options(column: Column, actual: Mapping[str, Any]) -> str | None:
     if actual["nullable"] == column.is_required:
         return "allows NULL" if column.is_required else "does not allow NULL"
     default = (actual["default"] or "NULL").partition("::")[0]
+    if default == MYSQL_EMPTY_EXPRESSION:
+        default = "''"
     expected = column.default or "NULL"
     if expected.startswith("("):  # Each database rewrites an expression in its own way.
         return "has no default" if default == "NULL" else None

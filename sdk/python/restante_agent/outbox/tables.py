@@ -13,7 +13,13 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.schema import conv
 
-from restante_agent.outbox.schema import INDEXES, MAX_KEY_LENGTH, OUTBOX, POISON
+from restante_agent.outbox.schema import (
+    INDEXES,
+    MAX_KEY_LENGTH,
+    MYSQL_EMPTY_EXPRESSION,
+    OUTBOX,
+    POISON,
+)
 
 _MYSQL = ("mysql", "mariadb")
 _ID = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
@@ -57,11 +63,8 @@ def declare_tables(metadata: object) -> None:
 
 @sa.event.listens_for(sa.Table, "column_reflect")
 def _normalize_empty_default(_inspector: Any, table: sa.Table, column: dict[str, Any]) -> None:
-    """Keep Alembic from seeing a changed default on MySQL, after a migration generated on SQLite.
-
-    That migration has the default `('')`, which MySQL reports as an expression.
-    """
-    if table.name == OUTBOX and column.get("default") == "(_utf8mb4'')":
+    """Keep Alembic from taking `MYSQL_EMPTY_EXPRESSION` for a changed default."""
+    if table.name == OUTBOX and column.get("default") == MYSQL_EMPTY_EXPRESSION:
         column["default"] = "''"
 
 
