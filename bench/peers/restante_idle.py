@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import math
+import http.client
+import json
 import socket
 import time
-from contextlib import closing
-from dataclasses import replace
 
-from bench.harness.clients import Agent, HTTPClient
+from bench.harness.clients import Agent
 from bench.harness.noise import RawRequest
-from bench.harness.servers import AGENT_SCOPES, RestanteServer
+from bench.harness.servers import RestanteServer
 from restante.auth.access_tokens import LIFETIME_SECONDS
-from restante_agent.worker.backoff import MAX_POLL_SECONDS
+from restante_agent.auth.tokens import TOKEN_PATH, ClientCredentials, build_form_post
 
-CLAIMS_PER_TOKEN = math.ceil(LIFETIME_SECONDS / MAX_POLL_SECONDS)
-RENEWING_AGENTS = 100
-"""These agents make the requests of all, so the others need no signing key."""
 MAX_LAG_SECONDS = 3.0
 HEARTBEAT_SECONDS = 30.0
 
@@ -24,35 +20,26 @@ HEARTBEAT_SECONDS = 30.0
 class IdleStreams:
     """Holds a stream for each agent, and sends the routine requests of idle workers.
 
-    During the lifetime of a token, a worker gets a new one, opens a new stream, and polls twice.
+    When its token expires, a worker gets a new one and opens a new stream, on one new connection.
     These requests arrive evenly, as from workers that started at different times.
     """
 
     def __init__(self, app: RestanteServer, count: int) -> None:
-        self._app, self._clients = app, []
-        for _ in range(min(count, RENEWING_AGENTS)):  # One by one, as a key needs a fresh token.
-            with closing(HTTPClient(app.port, *app.create_agents(1))) as client:
-                client.create_signing_key()
-            self._clients.append(client)
-        agents = [client.agent for client in self._clients]
-        while missing := count - len(agents):
-            agents += app.create_agents(min(missing, 250))
-        self._streams = [Stream(app.port, agent) for agent in agents]
+        self._port = app.port
+        self._agents: list[Agent] = []
+        while missing := count - len(self._agents):
+            self._agents += app.create_agents(min(missing, 250))
+        self._streams = [Stream(self._connect(), agent.id, agent.token) for agent in self._agents]
         self._renewals, self._due_at = 0, time.monotonic()
 
     def idle(self) -> None:
         time.sleep(max(0, self._due_at - time.monotonic()))
-        index = self._renewals % len(self._clients)
-        client = self._clients[index]
+        index = self._renewals % len(self._agents)
         if not self._streams[index].is_alive():
             raise RuntimeError("The server ended a stream, or sent it no heartbeat.")
         self._streams[index].close()
-        token = self._app.fetch_token(client.agent.id, client.agent.client_secret, AGENT_SCOPES)
-        client.agent = replace(client.agent, token=token)
-        self._streams[index] = Stream(self._app.port, client.agent)
-        for _ in range(CLAIMS_PER_TOKEN):
-            client.claim(1)
-            client.close()
+        agent, connection = self._agents[index], self._connect()
+        self._streams[index] = Stream(connection, agent.id, _fetch_token(connection, agent))
         self._renewals += 1
         self._due_at += LIFETIME_SECONDS / len(self._streams)
 
@@ -61,14 +48,29 @@ class IdleStreams:
             raise RuntimeError(f"The routine requests of the agents are {lag:.0f} s behind.")
         return sum(stream.is_alive() for stream in self._streams)
 
+    def _connect(self) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self._port), timeout=60)
+
+
+def _fetch_token(connection: socket.socket, agent: Agent) -> str:
+    """Send the SDK's token request, and leave the connection open."""
+    credentials = ClientCredentials(agent.id, agent.client_secret)
+    form, authorization = credentials.token_request(None), credentials.basic_auth()
+    post = build_form_post(TOKEN_PATH, form, read_seconds=60, authorization=authorization)
+    client = http.client.HTTPConnection(*connection.getpeername())
+    client.sock = connection
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    client.request(post.method, post.url, post.content, post.headers)
+    return json.load(client.getresponse())["access_token"]
+
 
 class Stream:
     """A notification stream whose frames stay in the socket's buffer until it is checked."""
 
-    def __init__(self, port: int, agent: Agent) -> None:
-        self._socket = socket.create_connection(("127.0.0.1", port), timeout=60)
-        target = f"GET /api/v1/agents/{agent.id}/subscribe"
-        headers = {"Authorization": f"Bearer {agent.token}"}
+    def __init__(self, connection: socket.socket, agent_id: str, token: str) -> None:
+        self._socket = connection
+        target = f"GET /api/v1/agents/{agent_id}/subscribe"
+        headers = {"Authorization": f"Bearer {token}", "Accept": "text/event-stream"}
         self._socket.sendall(RawRequest.build("stream", target, headers).head)
         self._received = b""
         while b"event: ready" not in self._received:

@@ -84,6 +84,12 @@ export class TokenCache {
     return this.#pending.get(key);
   }
 
+  /** Whether the default token may read wherever it may claim. A stream covers only what it may read. */
+  get readsClaimedProjects() {
+    const scopes = this.#tokens.get(null)?.scopes ?? [];
+    return scopes.every((scope) => scopes.includes(scope.replace(/:claim$/, ":read")));
+  }
+
   clear() {
     this.#tokens.clear();
   }
@@ -109,7 +115,7 @@ export class TokenCache {
   }
 }
 
-/** Return {value, refreshAt}. A token is refreshed a minute before it expires, or after 80% of a short lifetime. */
+/** Return {value, scopes, refreshAt}. A token is refreshed a minute before expiry, or after 80% of a short lifetime. */
 function parseToken(body, requestedAt) {
   // A page's backend passes this error on. As an UnexpectedResponse it would be retried forever.
   if (body?.error === "invalid_scope") throw new errors.InvalidScope(body.error, body.error_description);
@@ -119,7 +125,8 @@ function parseToken(body, requestedAt) {
     throw new errors.UnexpectedResponse("The token response does not contain a bearer token.");
   }
   const lifetime = Number(body.expires_in ?? 300);
-  return { value, refreshAt: requestedAt + Math.max(lifetime - 60, lifetime * 0.8) };
+  const scopes = String(body.scope ?? "").split(" ");
+  return { value, scopes, refreshAt: requestedAt + Math.max(lifetime - 60, lifetime * 0.8) };
 }
 
 /** Return the error for an unsuccessful token response (RFC 6749 5.2). A gateway's JSON is not an OAuth error. */

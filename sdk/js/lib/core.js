@@ -148,7 +148,8 @@ export class ClientCore {
     for (;;) {
       const startedAt = this.clock.now();
       const token = await this.tokens.get(this, scope, { rejected: rejectedToken });
-      const signature = await this.signer.sign(this, request);
+      // A stream needs no signature, and its nonce would cost a write for every idle worker.
+      const signature = options.stream ? null : await this.signer.sign(this, request);
       const headers = { ...request.headers, authorization: `Bearer ${token}`, ...signature?.headers };
       const { response, networkError } = await this.#send({ ...request, headers });
       this.server.version = response?.headers.get("restante-version") ?? this.server.version;

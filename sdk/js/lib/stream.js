@@ -169,6 +169,7 @@ export class NotificationListener {
     const { worker } = this;
     if (frame.kind === "reconnect") worker.schedule.streamLost(worker.clock.now(), { announced: true });
     else worker.schedule.frameReceived(worker.clock.now());
+    worker.schedule.streamCoversClaims = this.#client.core.tokens.readsClaimedProjects;
     // The first frames do not reset the backoff, because a proxy may cut each stream after them.
     const isProven = frame.kind === "inbox_updated" && worker.schedule.trustsStream;
     if (isProven || frame.kind === "heartbeat") {
@@ -181,15 +182,16 @@ export class NotificationListener {
       worker.logAccessRestored(ACTIVITY);
       worker.downtime.recordSuccess();
       worker.hasAuthenticated = true;
-      this.#updateHead(frame.head, frame.claimable);
+      const hasMoved = worker.head !== null && (worker.head.cursor !== frame.head || worker.head.epoch !== this.#epoch);
+      this.#updateHead(frame.head, frame.claimable || hasMoved);
     } else if (frame.kind === "inbox_updated") {
       this.#updateHead(frame.cursor_hint, true);
     }
   }
 
-  #updateHead(cursor, isClaimable) {
+  #updateHead(cursor, hasNews) {
     if (this.#epoch) this.worker.head = { cursor, epoch: this.#epoch };
-    if (isClaimable) this.worker.schedule.pollNow();
+    if (hasNews) this.worker.schedule.pollNow();
     this.worker.notify();
   }
 

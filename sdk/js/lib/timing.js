@@ -78,6 +78,8 @@ const MAX_POLL_SECONDS = 300;
 const MAX_BACKOFF_SECONDS = 60;
 /** A stream is trusted once a frame arrives this long after its first. A proxy may stall it earlier. */
 const STREAM_TRIAL_SECONDS = 10;
+/** How long an idle worker waits for the next stream after an announced end, before it polls. */
+const RECONNECT_GRACE_SECONDS = 3;
 
 /** Return a number between `low` and `high`. `random` works like Math.random. */
 export const uniform = (random, low, high) => low + random() * (high - low);
@@ -102,13 +104,17 @@ export function requestRetryDelay(maxRetries, attempt, error, { waitedSeconds, r
 /**
  * Decides when a worker sends its next claim.
  *
- * With a trusted stream, notifications trigger claims, and a poll every few minutes covers a lost notification.
+ * With a trusted stream, notifications trigger claims. Once a claim has come back empty, every frame postpones the next
+ * poll, so an idle worker sends none. The server repeats lost notifications.
+ *
  * Otherwise the interval starts at 1 second, doubles up to 5 minutes while the inbox is empty, and resets after
  * an event. The server's `next_poll_ms` shortens the interval, as for a retry. No claim comes before `Retry-After`.
  */
 export class PollSchedule {
   hasStream = false;
   trustsStream = false;
+  streamCoversClaims = true;
+  #reliesOnStream = false;
   #streamOpenedAt = 0;
   #random;
   #nextPollAt;
@@ -138,6 +144,10 @@ export class PollSchedule {
     if (!this.hasStream) this.#streamOpenedAt = now;
     this.hasStream = true;
     this.trustsStream ||= now - this.#streamOpenedAt >= STREAM_TRIAL_SECONDS;
+    // A poll that became due during a sleep stays due, because the frame may be an old one.
+    if (this.#reliesOnStream && this.streamCoversClaims && now < this.#nextPollAt) {
+      this.#nextPollAt = now + MAX_POLL_SECONDS;
+    }
   }
 
   /** Poll soon, because a notification may be lost. After an `announced` end, trust carries over. */
@@ -145,8 +155,10 @@ export class PollSchedule {
     if (!this.hasStream) return;
     this.hasStream = false;
     this.trustsStream &&= announced;
+    this.#reliesOnStream &&= announced;
     this.#interval = MIN_POLL_SECONDS;
-    this.#nextPollAt = Math.min(this.#nextPollAt, now + this.#addJitter(MIN_POLL_SECONDS));
+    const delay = this.#reliesOnStream ? RECONNECT_GRACE_SECONDS : MIN_POLL_SECONDS;
+    this.#nextPollAt = Math.min(this.#nextPollAt, now + this.#addJitter(delay));
   }
 
   /** Record that a claim is being sent. A pollNow() after this point causes another claim. */
@@ -164,8 +176,11 @@ export class PollSchedule {
     if (count ? claim.claimable || count >= limit : claim.spent) this.#pollNow = true;
     // No frame announces the end of a race or a throttle.
     const needsPoll = isContended || claim.reason === "throttled";
+    const expectsFrames = this.hasStream && this.trustsStream && !needsPoll;
+    // Only an empty claim advances the worker's saved position, so one follows the last event.
+    this.#reliesOnStream = expectsFrames && !count && !claim.reason;
     let delay;
-    if (this.hasStream && this.trustsStream && !needsPoll) delay = this.#addJitter(MAX_POLL_SECONDS);
+    if (expectsFrames) delay = this.#addJitter(MAX_POLL_SECONDS);
     else if (claim.reason && serverDelay) delay = serverDelay;
     else delay = Math.min(this.#addJitter(this.#interval), serverDelay || Infinity);
     this.#nextPollAt = now + delay;

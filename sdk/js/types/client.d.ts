@@ -41,7 +41,7 @@ export interface ClientOptions {
   clientId?: string;
   /** Default: RESTANTE_CLIENT_SECRET. */
   clientSecret?: string;
-  /** Whether to sign requests: always, never, or with this key. Default: once the server requires it. */
+  /** Whether to sign requests, or the key to use. Default: once the server requires it. Streams are never signed. */
   sign?: boolean | SigningKey | null;
   /** With "memory", the signing key and the journal are not saved. Default: files in Node, and IndexedDB in a browser. */
   state?: "memory";
@@ -67,7 +67,7 @@ export interface ClientOptions {
    * For a web page, which cannot keep a secret. It needs `agentId`.
    * Return a token. A null `scope` means the default. With `fresh`, the token must be at most a minute old.
    */
-  token?(options: { scope: string | null; fresh: boolean }): Promise<{ access_token: string; expires_in?: number }>;
+  token?(options: { scope: string | null; fresh: boolean }): Promise<{ access_token: string; expires_in?: number; scope?: string }>;
 }
 
 /** The payload of a delivery_report event, which only the server can send. */

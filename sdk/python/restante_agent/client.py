@@ -250,7 +250,7 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
         scope: Space-separated scopes for every token. By default, each call gets what it needs.
         agent_id: The inbox to use. It defaults to `client_id` for an agent.
         sign: Whether to sign requests (RFC 9421), or a key to sign them with. None starts signing
-            when the server requires it.
+            when the server requires it. Streams are never signed.
         state_dir: The directory for logins and signing keys. The default is the user's state directory.
         proxy: The URL of a proxy, or "" to connect directly. By default, HTTPS_PROXY and NO_PROXY
             apply. Loopback is always reached directly.

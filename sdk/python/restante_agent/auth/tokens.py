@@ -78,6 +78,12 @@ class Token:
         """The time to refresh: a minute before expiry, or after 80% of a short lifetime."""
         return self.expires_at - min(60.0, self.life_seconds * 0.2)
 
+    @property
+    def reads_claimed_projects(self) -> bool:
+        """Whether the token may read wherever it may claim. A stream covers only what it may read."""
+        scopes = set(self.scope.split())
+        return all(re.sub(":claim$", ":read", scope) in scopes for scope in scopes)
+
 
 def parse_token(response: Response) -> Token:
     """Return the token in a successful response. Its lifetime counts from when the request left."""

@@ -125,7 +125,8 @@ class ApiSession:
         while True:
             started_at = self.monotonic()
             token = yield Authorize(request.scope if self.requests_scopes else None, rejected_token)
-            signer = yield from self._get_signer(rejected_key)
+            # A stream needs no signature, and its nonce would cost a write for every idle worker.
+            signer = None if request.stream else (yield from self._get_signer(rejected_key))
             headers = {**send.headers, "authorization": f"Bearer {token}"}
             reply = yield replace(send, headers=headers, signer=signer)
             self._record_version(reply)

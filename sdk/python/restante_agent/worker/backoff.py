@@ -18,6 +18,8 @@ MAX_POLL_SECONDS = 300.0
 MAX_BACKOFF_SECONDS = 60.0
 STREAM_TRIAL_SECONDS = 10.0
 """A stream is trusted once a frame arrives this long after its first. A proxy may stall it earlier."""
+RECONNECT_GRACE_SECONDS = 3.0
+"""How long an idle worker waits for the next stream after an announced end, before it polls."""
 
 
 def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
@@ -28,14 +30,18 @@ def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
 class PollSchedule:
     """Decides when the next claim is due. Times are monotonic seconds.
 
-    With a trusted stream, notifications trigger claims, and a poll every five minutes covers a lost
-    frame. Otherwise the interval doubles from one second to five minutes while the inbox is empty.
+    With a trusted stream, notifications trigger claims. Once a claim has come back empty, every frame
+    postpones the next poll, so an idle worker sends none. The server repeats lost notifications.
+
+    Otherwise the interval doubles from one second to five minutes while the inbox is empty.
     The server's `next_poll_ms` shortens the interval, as for a retry. `Retry-After` is a minimum.
     """
 
     def __init__(self, *, random: Random, now: float) -> None:
         self.is_streaming = self.trusts_stream = False
-        self._stream_opened_at = now
+        self.stream_covers_claims = True
+        self.last_frame_at = self._stream_opened_at = now
+        self._relies_on_stream = False
         self._random = random
         self._poll_at, self._interval = now, MIN_POLL_SECONDS
         self._woken = False
@@ -56,14 +62,22 @@ class PollSchedule:
         if not self.is_streaming:
             self.is_streaming, self._stream_opened_at = True, now
         self.trusts_stream |= now - self._stream_opened_at >= STREAM_TRIAL_SECONDS
+        self.last_frame_at = now
+        # A poll that became due during a sleep stays due, because the frame may be an old one.
+        if self._relies_on_stream and self.stream_covers_claims and now < self._poll_at:
+            self._poll_at = now + MAX_POLL_SECONDS
 
     def stream_lost(self, now: float, *, announced: bool = False) -> None:
         """Poll soon, because frames may be lost. After an `announced` end, trust carries over."""
         if self.is_streaming:
             self.is_streaming = False
             self.trusts_stream &= announced
+            self._relies_on_stream &= announced
+            if announced:
+                self.last_frame_at = now
             self._interval = MIN_POLL_SECONDS
-            self._poll_at = min(self._poll_at, now + self._add_jitter(MIN_POLL_SECONDS))
+            delay = RECONNECT_GRACE_SECONDS if self._relies_on_stream else MIN_POLL_SECONDS
+            self._poll_at = min(self._poll_at, now + self._add_jitter(delay))
 
     def claim_started(self) -> None:
         """Consume earlier wake-ups. A wake-up during the claim triggers another claim."""
@@ -80,7 +94,10 @@ class PollSchedule:
         suggested = (claim.next_poll_ms or 0) / 1000
         # No frame announces the end of a race or a throttle.
         needs_poll = lost_race or claim.reason == "throttled"
-        if self.is_streaming and self.trusts_stream and not needs_poll:
+        expects_frames = self.is_streaming and self.trusts_stream and not needs_poll
+        # Only an empty claim advances the worker's saved position, so one follows the last event.
+        self._relies_on_stream = expects_frames and not (claim.events or claim.reason)
+        if expects_frames:
             delay = self._add_jitter(MAX_POLL_SECONDS)
         elif claim.reason and suggested:
             delay = suggested

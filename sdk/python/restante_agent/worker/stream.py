@@ -84,15 +84,23 @@ class NotificationListener:
                     log.warning("The server revoked the stream. Reconnecting with a new token.")
                     self._client.forget_tokens()
                     return self._backoff.after_loss()
-                self._on_frame(frame)
+                has_news = self._announces_change(frame)
+                self._on_frame(frame, has_news=has_news)
                 if self._state.closed:
                     break
-                if self._on_update is not None and isinstance(frame, Ready | InboxUpdated):
+                if self._on_update is not None and has_news:
                     await self._on_update()
             self._record_loss()
             return self._backoff.after_loss(retry_ms=stream.retry_ms)
 
-    def _on_frame(self, frame: Frame) -> None:
+    def _announces_change(self, frame: Frame) -> bool:
+        """Return whether a frame reports events, or a change of the inbox since the last stream."""
+        if isinstance(frame, Ready):
+            has_moved = self._state.head not in (None, Position(frame.head, frame.epoch))
+            return has_moved or frame.claimable > 0
+        return isinstance(frame, InboxUpdated)
+
+    def _on_frame(self, frame: Frame, *, has_news: bool) -> None:
         state, head = self._state, None
         with state.changed:
             state.schedule.frame_received(state.clock.monotonic())
@@ -105,10 +113,11 @@ class NotificationListener:
                 if frame.heartbeat_seconds > 0:
                     self._silence_seconds = frame.heartbeat_seconds * SILENT_HEARTBEATS
                 state.has_authenticated = True
-                if frame.claimable:
-                    state.schedule.wake()
+                if token := self._client.session.shared.tokens.get(None):
+                    state.schedule.stream_covers_claims = token.reads_claimed_projects
             elif isinstance(frame, InboxUpdated):
                 head = frame.cursor_hint
+            if has_news:
                 state.schedule.wake()
             # The first frames do not reset the backoff, because a proxy may cut each stream after them.
             is_proven = isinstance(frame, InboxUpdated) and state.schedule.trusts_stream

@@ -233,3 +233,46 @@ for (const [name, chunks, expected] of [
     assert.equal(log.warnings.filter((text) => text.includes("A proxy may buffer")).length, expected);
   });
 }
+
+/** Run an idle worker through two streams of 400 seconds. Returns the number of claims after the first 100 seconds. */
+async function countIdleClaims({ scope = "agent:a:read agent:a:claim", secondReady = {} } = {}) {
+  const { inbox, client, clock } = createFixture();
+  const agent = new Agent(client, () => null, { log: recordingLog() });
+  const trustedAt = clock.now() + 100;
+  let streams = 0;
+  const beat = async (stream) => {
+    for (let count = 0; count < 16; count += 1) await clock.sleep(25).then(() => stream.write(frame("heartbeat")));
+    if (streams === 2) agent.stop();
+    else stream.write(frame("reconnect", { reason: "token_expired", retry_after_ms: 1000 }));
+  };
+  inbox.nextPollMs = 300_000;
+  inbox.before = ({ path, signal }) => {
+    if (path === "/oauth/token") return { status: 200, body: { access_token: "token-1", expires_in: 600, scope } };
+    if (!path.endsWith("/subscribe")) return null;
+    const ready = { epoch: "ep_1", head: 0, claimable: 0, heartbeat_seconds: 30, ...(streams ? secondReady : {}) };
+    const stream = openStream(signal, [frame("ready", ready)]);
+    streams += 1;
+    beat(stream);
+    return stream.response;
+  };
+  await agent.run({ handleSignals: false });
+  return inbox.requests.filter(({ path, at }) => path.endsWith("/claim") && at > trustedAt).length;
+}
+
+test("an idle worker claims only if the inbox has changed between two streams", async () => {
+  assert.equal(await countIdleClaims(), 0);
+  for (const secondReady of [{ claimable: 1 }, { head: 1 }, { epoch: "ep_2" }]) {
+    assert.equal(await countIdleClaims({ secondReady }), 1);
+  }
+});
+
+test("a worker polls for a project that it may claim but not read", async () => {
+  assert.ok((await countIdleClaims({ scope: "agent:a:read agent:b:claim" })) >= 2);
+});
+
+test("a stream is not signed", async () => {
+  const { inbox, client } = createFixture({ sign: true });
+  inbox.before = ({ path, signal }) => (path.endsWith("/subscribe") ? openStream(signal, [READY]).response : null);
+  (await client.subscribe()).abort();
+  assert.equal(inbox.requests.at(-1).headers.signature, undefined);
+});

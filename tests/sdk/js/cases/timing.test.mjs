@@ -115,3 +115,22 @@ test("sleep counts the time spent in suspend", async (t) => {
   await pause;
   assert.ok(systemClock.now() > until);
 });
+
+test("frames postpone no poll after a sleep, a broken stream or a claim with events", () => {
+  const trusting = (fields) => {
+    const schedule = new PollSchedule({ random: lowest, now: 0 });
+    schedule.frameReceived(-30);
+    schedule.frameReceived(0);
+    schedule.claimSucceeded(claim(fields), { limit: 2, now: 0 });
+    return schedule;
+  };
+  const [idle, slept, broken, ended, busy] = [{}, {}, {}, {}, { events: [{}] }].map(trusting);
+  broken.streamLost(10);
+  ended.streamLost(10, { announced: true });
+  for (const schedule of [idle, broken, busy]) schedule.frameReceived(10);
+  slept.frameReceived(HOUR);
+  assert.deepEqual(
+    [idle, slept, broken, ended, busy].map((schedule) => schedule.dueAt()),
+    [310, 300, 11, 13, 300],
+  );
+});

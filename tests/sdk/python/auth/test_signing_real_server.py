@@ -103,3 +103,11 @@ def test_client_signs_with_a_registered_key(server: SdkServer, tmp_path: Path) -
     with agent.client(sign=own_key, state_dir=tmp_path) as client:
         assert client.publish(make_note(agent)).events
         assert list_key_ids(client) == [created["key_id"]]
+
+
+def test_stream_opens_without_a_signing_key(server: SdkServer, tmp_path: Path) -> None:
+    agent = server.agent()
+    with agent.client(state_dir=tmp_path, sign=True) as client, client.subscribe() as stream:
+        assert next(iter(stream))
+    with agent.client(sign=False) as client:
+        assert list_key_ids(client) == []
