@@ -9,6 +9,7 @@ import resource
 import sys
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Any, NoReturn
 
 from gevent import get_hub
@@ -56,6 +57,8 @@ class GunicornApplication(BaseApplication):
     ) -> None:
         # All workers share the application's modules. Each creates its own objects after the fork.
         self._create_app = partial(import_app().create_app, settings, local_demo=local_demo)
+        # Otherwise the first MCP request would import this, and block its worker for a second.
+        import_module("blueprints.mcp.endpoint")
         self._options = options
         self._flask: Any = None
         self._mark = SharedMark()

@@ -79,6 +79,10 @@ class RestanteWorker(GeventWorker):
 
     def run(self) -> None:
         tune_garbage_collector()
+        # With several workers, gunicorn accepts one connection per turn of the event loop instead
+        # of 100. The rest would wait in the listen queue, where tenants do not take turns. This
+        # changes only the worker's own copy of the settings.
+        self.cfg.set("workers", 1)
         try:
             super().run()
         finally:
