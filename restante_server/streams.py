@@ -22,6 +22,13 @@ STREAMS_PER_FREE_PLACE = 4
 LIFETIME_SECONDS = 3600.0
 MIN_SWEEP_SECONDS = 1.0
 MAX_SWEEP_SECONDS = 60.0
+GROUPS_PER_INTERVAL = 10
+
+
+def align_deadline(now: float, seconds: float) -> float:
+    """Return a time up to `seconds` from now. It is rounded down, so that streams share queries."""
+    latest = now + seconds
+    return latest - latest % (seconds / GROUPS_PER_INTERVAL)
 
 
 class EndReason(StrEnum):
@@ -132,8 +139,13 @@ class Stream(Subscription):
 
     def back_off(self, now: float) -> None:
         """Schedule the next sweep, and double the interval up to one minute."""
-        self.sweep_at = now + self.sweep_interval_seconds * random.uniform(0.8, 1.0)  # noqa: S311 - jitter
+        self.sweep_at = align_deadline(now, self.sweep_interval_seconds)
         self.sweep_interval_seconds = min(self.sweep_interval_seconds * 2, MAX_SWEEP_SECONDS)
+
+    def back_off_fully(self, now: float) -> None:
+        """Sweep only once a minute, because there is no notification to repeat."""
+        self.sweep_interval_seconds = MAX_SWEEP_SECONDS
+        self.back_off(now)
 
     def reset_backoff(self, now: float) -> None:
         """Sweep again in a second, which repeats the notification if the events are not claimed."""
@@ -185,7 +197,8 @@ class OpenStreams:
         stream = Stream(
             self.hub, recipient_id, project_ids, tenant_id=tenant_id, subscriber=subscriber, now=now
         )
-        stream.heartbeat_at = now + self.heartbeat_seconds * random.uniform(0.5, 0.9)  # noqa: S311 - jitter
+        # Add jitter, so that streams opened together are not all checked together.
+        self.schedule_heartbeat(stream, now - self.heartbeat_seconds * random.uniform(0, 0.3))  # noqa: S311 - jitter
         with self._lock:
             if not self.has_room(tenant_id):
                 return None
@@ -194,6 +207,10 @@ class OpenStreams:
         self.hub.add(stream)
         self._close_oldest(stream)
         return stream
+
+    def schedule_heartbeat(self, stream: Stream, checked_at: float) -> None:
+        """Schedule a heartbeat early, so that no stream goes unchecked for a whole interval."""
+        stream.heartbeat_at = align_deadline(checked_at, 0.9 * self.heartbeat_seconds)
 
     def limit_to_token(self, stream: Stream, token_seconds: float) -> None:
         """Make the stream end shortly before its token, which expires in `token_seconds`."""
@@ -212,6 +229,15 @@ class OpenStreams:
         """Return all open streams."""
         with self._lock:
             return list(self._streams.values())
+
+    def get_ids(self) -> set[bytes]:
+        """Return the ids of all open streams."""
+        with self._lock:
+            return set(self._streams)
+
+    def find(self, stream_ids: Iterable[bytes]) -> list[Stream]:
+        """Return those of the streams that are open in this process."""
+        return [stream for stream in map(self._streams.get, stream_ids) if stream is not None]
 
     def _on_wake(self, subscription: Subscription) -> None:
         if isinstance(subscription, Stream):

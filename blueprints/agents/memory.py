@@ -340,6 +340,7 @@ _POSITION_EXAMPLE = {"cursor": 1045, "epoch": schemas.EPOCH, "memory_revision": 
 @router.get(
     "/state",
     tag="Inbox",
+    delivery=True,
     access=own_agent(ScopeAction.READ),
     summary="Get the agent's state",
     description="Returns the agent's cursor, epoch and memory. Call it when the agent first "

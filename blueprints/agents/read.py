@@ -25,7 +25,7 @@ from restante.inbox.reading.event_counts import load_stats
 from restante.inbox.reading.read import ReadRequest, read_event, read_page
 from restante.permissions.scopes import SLUG, ScopeAction
 
-router = Router(agents, tag="Inbox")
+router = Router(agents, tag="Inbox", delivery=True)
 
 
 def _parse_slugs(value: Any) -> list[str]:
@@ -234,7 +234,6 @@ def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str
 
 @router.post(
     "/inbox/commit",
-    delivery=True,
     access=own_agent(ScopeAction.CLAIM),
     summary="Commit a cursor",
     description="Completes the pending events up to and including a cursor, at most 1,000 per "

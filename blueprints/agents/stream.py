@@ -162,6 +162,11 @@ class FrameIterator:
         if self._stream is not None:
             self._stream.connection = ClientSocket(connection)
 
+    def hang_up_if_gone(self) -> None:
+        """End the stream if its client has closed the connection."""
+        if self._stream is not None and self._stream.is_gone():
+            self._stream.hang_up()
+
     def _take_due_frames(self, stream: Stream) -> bytes:
         """Return the notification and heartbeat frames that are due, if any."""
         frame = b""
@@ -216,12 +221,16 @@ def subscribe(agent_id: str) -> Response:
     try:
         # The stream is already subscribed, so an event that commits during this query is not
         # missed.
-        initial = state.database.run(lambda session: _start_stream(session, principal, ticket))
+        initial = state.database.run(
+            lambda session: _start_stream(session, principal, ticket), delivery=True
+        )
         stream.head = max(stream.head, initial.head)
         state.streams.limit_to_token(stream, claims.expires_at - to_unix_time(initial.now))
         is_behind = query.after_cursor is not None and query.after_cursor < initial.head
         if is_behind or initial.claimable():
             stream.deliver(InboxSignal(principal.id, projects[0], initial.head))
+        else:
+            stream.back_off_fully(state.streams.clock())
         if (connection := request.environ.get("gunicorn.socket")) is not None:
             stream.connection = ClientSocket(connection)
     except BaseException:

@@ -121,7 +121,7 @@ class Endpoint:
     signature_optional: bool = False
     # The handler takes no session, and uses the database only through `grouped` or `run_as_caller`.
     grouped: bool = False
-    # The handler publishes, claims or settles, so it gets a `DeliverySession` and not `db.session`.
+    # Agents call the handler often, so it gets a `DeliverySession` and not `db.session`.
     delivery: bool = False
 
     handler: Handler = field(init=False)

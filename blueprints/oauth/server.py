@@ -172,7 +172,7 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
             return clients.render_rate_limit(error)
 
     try:
-        return app_state().database.run(run)
+        return app_state().database.run(run, delivery=True)
     except TenantSuspended as error:
         if (client := error.bearer) is not None:
             reason = "the tenant is suspended"

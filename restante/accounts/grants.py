@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, delete, select
+from sqlalchemy import ColumnElement, bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -37,6 +37,7 @@ from restante.permissions.scopes import (
 from restante.permissions.token_scopes import expand_grants, resolve_login_scopes
 from restante.storage.loading import insert_many
 from restante.storage.pagination import Page, fetch_page
+from restante.storage.statements import CompiledStatement
 from restante.storage.text import contains_text
 
 MAX_GRANTS = 200
@@ -92,8 +93,12 @@ def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -
 
 def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     """Return a principal's current grants."""
-    texts = session.execute(select(GrantedScope.scope).filter_by(principal_id=principal_id))
-    return parse_scopes(texts.scalars())
+    return parse_scopes(text for (text,) in _GRANTS.rows(session, {"principal": principal_id}))
+
+
+_GRANTS = CompiledStatement(
+    select(GrantedScope.scope).where(GrantedScope.principal_id == bindparam("principal"))
+)
 
 
 def load_login_scopes(

@@ -265,7 +265,7 @@ class Authenticator:
                 raise
             return token.assumption, snapshot
 
-        return self.database.run(load)
+        return self.database.run(load, delivery=True)
 
     def _remember_rejection(
         self, token: _KnownToken, state: token_state.TokenState, error: Unauthenticated

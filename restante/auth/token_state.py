@@ -146,7 +146,7 @@ class Snapshot:
                 _, credential_id, *account, revision, now = row
                 self._accounts[credential_id] = Account(*account)
                 self.projects_revisions[credential_id] = revision
-                self.now = to_unix_time(now + offset)
+                self.now = self.now or to_unix_time(now + offset)
             elif row[0] == RowKind.SIGNING_KEY:
                 self.signing_keys[row[1]] = row[-1]
             else:
@@ -234,7 +234,7 @@ _ACCOUNTS: AnySelect = (
         as_stored(Tenant.protocols),
         as_stored(Tenant.status).label("tenant_status"),
         Tenant.projects_revision,
-        utc_now().label("at"),
+        select(utc_now()).label("at"),  # Without a subquery, SQLite reads the clock for every row.
     )
     .select_from(Credential)
     # Outer joins make the optimiser start from the credentials, never from a tenant's principals.

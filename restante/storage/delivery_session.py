@@ -1,4 +1,4 @@
-"""The session that delivers events. Only publish, claim, settle and the polls for work use it."""
+"""The session for frequent work: publish, claim, settle, agents' reads, tokens and polls."""
 
 from __future__ import annotations
 

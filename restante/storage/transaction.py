@@ -274,7 +274,7 @@ class Database:
 
         Args:
             work: The function to run. It must be safe to run again after a rollback.
-            delivery: Whether `work` publishes, claims, settles or polls, and so gets a `DeliverySession`.
+            delivery: Whether `work` is frequent, like a claim or a poll, and so gets a `DeliverySession`.
             wait: If false, `work` runs once and may not wait for an inbox (see `may_wait`). An
                 error that would cause a retry is raised instead.
 

@@ -6,10 +6,10 @@ streams. `StreamRegistryJob` records this process's streams for other processes.
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 
 from sqlalchemy.exc import SQLAlchemyError
 
@@ -24,9 +24,7 @@ from restante_server.streams import EndReason, OpenStreams, Stream
 
 MAX_UNCHECKED_HEARTBEATS = 3
 """A stream ends when this many consecutive authorisation checks could not be run."""
-MAX_STREAMS_PER_CHECK = 1_000
-DISCONNECT_PROBE_PASSES = 5
-"""A closed connection is detected within this many passes."""
+MAX_STREAMS_PER_CHECK = 500
 LIVENESS_UPDATE_PASSES = 10
 """A third of `NODE_TIMEOUT`. Each update is a write that the database syncs to disk."""
 
@@ -46,17 +44,12 @@ class AgentHeartbeatJob(Job):
         super().__init__(database, "heartbeat", min(1.0, streams.heartbeat_seconds / 20))
         self._streams = streams
         self._presence = presence
-        self._pass_number = 0
 
     def run_once(self) -> JobResult:
         now = self._streams.clock()
-        self._pass_number += 1
         due = []
-        streams = _iter_with_pauses(self._streams.all(), every=1_000)
-        for index, stream in enumerate(streams, self._pass_number):
-            if index % DISCONNECT_PROBE_PASSES == 0 and stream.is_gone():
-                stream.hang_up()
-            elif stream.ending is None and stream.ends_at <= now + self.pause_seconds:
+        for stream in self._streams.all():
+            if stream.ending is None and stream.ends_at <= now + self.pause_seconds:
                 stream.end(stream.expiry_reason)  # The next pass would be too late.
             elif stream.ending is not None or stream.heartbeat_pending:
                 if now > stream.heartbeat_at + self._streams.heartbeat_seconds:
@@ -103,9 +96,7 @@ class AgentHeartbeatJob(Job):
                 self._beat_and_reschedule(stream)
 
     def _beat_and_reschedule(self, stream: Stream) -> None:
-        # Schedule early, so that no stream goes unchecked for longer than one heartbeat interval.
-        now, interval = self._streams.clock(), self._streams.heartbeat_seconds
-        stream.heartbeat_at = now + interval * random.uniform(0.75, 0.9)  # noqa: S311 - jitter
+        self._streams.schedule_heartbeat(stream, self._streams.clock())
         stream.request_heartbeat()
 
 
@@ -127,10 +118,10 @@ class StreamRegistryJob(Job):
         if self._pass_number % LIVENESS_UPDATE_PASSES == 0:
             self._record_heartbeat()
         self._pass_number += 1
-        streams = {s.stream_id: s for s in self._streams.all() if s.ending is None}
-        if self._needs_full_write or streams.keys() != self._registered:
-            self._write(streams)
-        return {"streams": len(streams)}
+        stream_ids = self._streams.get_ids()
+        if self._needs_full_write or stream_ids != self._registered:
+            self._write(stream_ids)
+        return {"streams": len(stream_ids)}
 
     def finish(self) -> None:
         # If this fails, another process deletes the row once it is stale.
@@ -147,25 +138,24 @@ class StreamRegistryJob(Job):
             remaining = run(lambda s: registry.list_stream_ids(s, node_id))
             self._end_as_replaced(self._registered - remaining)
 
-    def _write(self, streams: dict[bytes, Stream]) -> None:
+    def _write(self, stream_ids: set[bytes]) -> None:
         """Make this node's rows match its streams, and end those that exceed an agent's limit."""
-        run, now = self.database.run, self._streams.clock()
+        run, now = partial(self.database.run, delivery=True), self._streams.clock()
+        new_ids = stream_ids if self._needs_full_write else stream_ids - self._registered
         opened = [
-            registry.StreamRegistration(stream_id, stream.recipient_id, now - stream.opened_at)
-            for stream_id, stream in streams.items()
-            if self._needs_full_write or stream_id not in self._registered
+            registry.StreamRegistration(s.stream_id, s.recipient_id, now - s.opened_at)
+            for s in self._streams.find(new_ids)
         ]
         if self._needs_full_write:
             run(lambda s: registry.replace_streams(s, self.node_id, opened))
         else:
             self._needs_full_write = True  # If the write fails, it may still have committed.
-            closed = self._registered - streams.keys()
+            closed = self._registered - stream_ids
             run(lambda s: registry.write_changes(s, self.node_id, opened, closed))
-        self._registered, self._needs_full_write = set(streams), False
+        self._registered, self._needs_full_write = stream_ids, False
         if agent_ids := {row.recipient_id for row in opened}:
             self._end_as_replaced(run(lambda s: registry.delete_excess_streams(s, agent_ids)))
 
     def _end_as_replaced(self, stream_ids: Collection[bytes]) -> None:
-        for stream in self._streams.all():
-            if stream.stream_id in stream_ids:
-                stream.end(EndReason.REPLACED)
+        for stream in self._streams.find(stream_ids):
+            stream.end(EndReason.REPLACED)

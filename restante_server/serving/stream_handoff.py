@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from selectors import EVENT_READ
 from typing import Any, Protocol
 
 import gevent
@@ -23,6 +24,9 @@ class DetachedStream(Protocol):
 
     def move_to(self, connection: Any) -> None:
         """Continue the stream on another socket."""
+
+    def hang_up_if_gone(self) -> None:
+        """End the stream if its client has closed the connection."""
 
     def close(self) -> None:
         """Release the stream's resources."""
@@ -55,7 +59,14 @@ def _detach(stream: DetachedStream, connection: Any, response: Any) -> None:
 
 
 def _write_all(stream: DetachedStream, connection: Any, *, chunked: bool) -> None:
+    def on_readable() -> None:
+        watcher.stop()  # Nothing reads the socket, so it stays readable.
+        gevent.spawn(stream.hang_up_if_gone)  # A callback of the event loop must not take a lock.
+
+    # A client sends nothing after its request, so its socket becomes readable when it disconnects.
+    watcher = gevent.get_hub().loop.io(connection.fileno(), EVENT_READ)
     try:
+        watcher.start(on_readable)
         while (chunk := stream.wait()) is not None:
             connection.sendall(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
         if chunked:
@@ -63,5 +74,7 @@ def _write_all(stream: DetachedStream, connection: Any, *, chunked: bool) -> Non
     except OSError:
         pass  # The client has disconnected.
     finally:
+        watcher.stop()
+        watcher.close()
         stream.close()
         connection.close()

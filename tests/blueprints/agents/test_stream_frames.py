@@ -20,6 +20,8 @@ from restante.notifications.hub import Hub
 from restante.notifications.notify import InboxSignal
 from restante_server.client_socket import ClientSocket
 from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream
+from tests.support.clock import FakeClock
+from tests.support.world import Caller, World
 
 AGENT_ID, PROJECT_ID = b"m" * 16, b"p" * 16
 SUMMARY = Mock(epoch=b"\xab", head=1045, claimable=lambda: 3)
@@ -128,3 +130,15 @@ def test_socket_detects_a_closed_peer() -> None:
         current.close()
         assert line.is_gone()
         line.hang_up()
+
+
+@pytest.mark.parametrize(("events", "seconds"), [(0, 60), (1, 1)])
+def test_new_stream_is_swept_soon_only_if_events_are_waiting(
+    world: World, alice: Caller, clock: FakeClock, events: int, seconds: int
+) -> None:
+    world.state.streams.clock = clock
+    for _ in range(events):
+        alice.publish(alice)
+    with alice.get("A/subscribe"):
+        (stream,) = world.state.streams.all()
+        assert 0.9 * seconds <= stream.sweep_at - clock.now <= seconds

@@ -185,7 +185,7 @@ def test_oversized_body_returns_413_as_json(bob: Caller) -> None:
 def test_overloaded_database_returns_503_as_json(
     world: World, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def no_slot(work: object) -> None:
+    def no_slot(work: object, **_options: bool) -> None:
         raise Overloaded
 
     monkeypatch.setattr(world.state.database, "run", no_slot)

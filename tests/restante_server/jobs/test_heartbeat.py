@@ -28,11 +28,7 @@ Subscribe = Callable[[AgentInbox], Stream]
 
 class FakeConnection:
     def __init__(self) -> None:
-        self.gone = False
         self.hung_up = False
-
-    def is_gone(self) -> bool:
-        return self.gone
 
     def hang_up(self) -> None:
         self.hung_up = True
@@ -224,16 +220,18 @@ def test_stuck_writer_is_disconnected(
     assert stream.connection.hung_up
 
 
-def test_a_closed_connection_is_noticed_within_five_passes(
-    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, inbox: AgentInbox
+def test_streams_share_their_checks_and_none_waits_a_whole_interval(
+    streams: OpenStreams, clock: FakeClock
 ) -> None:
-    wire, stream = FakeConnection(), subscribe(inbox)
-    stream.connection = wire
-    wire.gone = True
-    for _ in range(5):
-        heartbeat.run_once()
-    assert wire.hung_up
-    assert stream.heartbeat_pending  # wakes the writer
+    stream = streams.open(b"agent", [], tenant_id=b"tenant", subscriber="token")
+    assert stream is not None
+    due_times = set()
+    for _ in range(100):
+        clock.now += 0.27
+        streams.schedule_heartbeat(stream, clock.now)
+        assert 24 < stream.heartbeat_at - clock.now <= 27
+        due_times.add(round(stream.heartbeat_at, 3))
+    assert len(due_times) <= 11
 
 
 def test_many_streams_are_checked_in_batches_and_on_time(

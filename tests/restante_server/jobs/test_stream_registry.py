@@ -102,7 +102,7 @@ def test_all_rows_are_rewritten_after_a_failure(
     second, run = subscribe(inbox), database.run
     streams.close(first)
 
-    def breaks(work: object) -> None:
+    def breaks(work: object, **_options: bool) -> None:
         run(work)  # type: ignore[arg-type] # it is what run takes
         raise Overloaded  # the write committed, but the job sees a failure
 
