@@ -9,7 +9,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
@@ -25,11 +25,9 @@ from restante.errors import TokenTooOld, ValidationFailed
 from restante.ids import decode_id, encode_id, new_id
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import CLIENT_SECRET, Credential
-from restante.models.types import as_stored, not_null
 from restante.permissions.principal import CLIENT_KINDS
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.statements import CompiledStatement
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret, new_secret
 
@@ -75,22 +73,12 @@ def require_fresh_token(session: Session, issued_at: int) -> None:
         )
 
 
-class LiveCredentialRow(NamedTuple):
-    """An unrevoked credential of an active client. It has a secret's hash, or a public key as JSON."""
-
-    principal_id: bytes
-    tenant_id: bytes
-    credential_id: bytes
-    secret_hash: bytes | None
-    public_jwk: str | None
-
-
 def load_live_credentials(
     session: Session, kind: PrincipalKind, principal_id: bytes, *, credential_kind: str
-) -> Sequence[LiveCredentialRow]:
-    """Return an active client's unrevoked credentials of one kind."""
+) -> Sequence[Any]:
+    """Return an active client's unrevoked credentials of one kind: ids, `secret_hash`, `public_jwk`."""
     values = {"client": principal_id, "client_kind": kind.value, "of_kind": credential_kind}
-    return _SELECT_LIVE_CREDENTIALS.rows(session, values)
+    return session.execute(_SELECT_LIVE_CREDENTIALS, values).all()
 
 
 def authenticate_client(
@@ -107,7 +95,7 @@ def authenticate_client(
     hmac.compare_digest(hashed, _DUMMY_HASH)
     client = None
     for row in rows:
-        if hmac.compare_digest(hashed, not_null(row.secret_hash)):
+        if hmac.compare_digest(hashed, row.secret_hash):
             client = AuthenticatedClient(row.principal_id, row.tenant_id, kind, row.credential_id)
     return client
 
@@ -121,13 +109,13 @@ def parse_client_id(client_id: str) -> tuple[PrincipalKind, bytes]:
     return PrincipalKind.AGENT, bytes(16)
 
 
-_SELECT_LIVE_CREDENTIALS = CompiledStatement(
+_SELECT_LIVE_CREDENTIALS = (
     select(
         Client.principal_id,
         Client.tenant_id,
         Credential.credential_id,
         Credential.secret_hash,
-        as_stored(Credential.public_jwk),
+        Credential.public_jwk,
     )
     .join(Credential, Credential.principal_id == Client.principal_id)
     .where(
@@ -136,8 +124,7 @@ _SELECT_LIVE_CREDENTIALS = CompiledStatement(
         Client.status == "active",
         Credential.kind == bindparam("of_kind"),
         Credential.revoked_at.is_(None),
-    ),
-    LiveCredentialRow,
+    )
 )
 
 

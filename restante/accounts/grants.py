@@ -37,7 +37,6 @@ from restante.permissions.scopes import (
 from restante.permissions.token_scopes import expand_grants, resolve_login_scopes
 from restante.storage.loading import insert_many
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.statements import CompiledStatement
 from restante.storage.text import contains_text
 
 MAX_GRANTS = 200
@@ -93,12 +92,10 @@ def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -
 
 def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     """Return a principal's current grants."""
-    return parse_scopes(text for (text,) in _GRANTS.rows(session, {"principal": principal_id}))
+    return parse_scopes(session.scalars(_GRANTS, {"principal": principal_id}))
 
 
-_GRANTS = CompiledStatement(
-    select(GrantedScope.scope).where(GrantedScope.principal_id == bindparam("principal"))
-)
+_GRANTS = select(GrantedScope.scope).where(GrantedScope.principal_id == bindparam("principal"))
 
 
 def load_login_scopes(

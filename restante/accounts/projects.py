@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import Row, bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts import caps
@@ -30,26 +30,13 @@ from restante.models.accounts import (
     Project,
     Tenant,
 )
-from restante.models.types import as_stored
 from restante.permissions.principal import CachedProject
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.statements import CompiledStatement
 from restante.storage.transaction import retry_on_duplicate
-
-
-class ProjectRow(NamedTuple):
-    """The columns of a `CachedProject`, with `backoff` as JSON."""
-
-    project_id: bytes
-    slug: str
-    max_hops: int
-    keep_payload_seconds: int
-    max_attempts: int | None
-    backoff: str | None
 
 
 def create_project(
@@ -90,19 +77,18 @@ def create_project(
 
 def load_projects(session: Session, tenant_id: bytes) -> dict[str, CachedProject]:
     """Return all of the tenant's projects, by slug."""
-    rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
+    rows = session.execute(_SELECT_TENANT_PROJECTS, {"tenant": tenant_id}).all()
     return {row.slug: _build_cached(row) for row in rows}
 
 
 def load_project(session: Session, project_id: bytes) -> CachedProject:
     """Return a project that is known to exist, such as that of an event."""
-    (row,) = _SELECT_PROJECT.rows(session, {"project": project_id})
+    (row,) = session.execute(_SELECT_PROJECT, {"project": project_id}).all()
     return _build_cached(row)
 
 
-def _build_cached(row: ProjectRow) -> CachedProject:
-    stored = json.loads(row.backoff) if row.backoff else None
-    backoff = (stored["base_seconds"], stored["max_seconds"]) if stored else None
+def _build_cached(row: Row[*tuple[Any, ...]]) -> CachedProject:
+    backoff = (row.backoff["base_seconds"], row.backoff["max_seconds"]) if row.backoff else None
     return CachedProject(
         row.project_id, row.slug, row.max_hops, row.keep_payload_seconds, row.max_attempts, backoff
     )
@@ -128,14 +114,10 @@ _CACHED = select(
     Project.max_hops,
     Project.keep_payload_seconds,
     Project.max_attempts,
-    as_stored(Project.backoff),
+    Project.backoff,
 )
-_SELECT_TENANT_PROJECTS = CompiledStatement(
-    _CACHED.where(Project.tenant_id == bindparam("tenant")), ProjectRow
-)
-_SELECT_PROJECT = CompiledStatement(
-    _CACHED.where(Project.project_id == bindparam("project")), ProjectRow
-)
+_SELECT_TENANT_PROJECTS = _CACHED.where(Project.tenant_id == bindparam("tenant"))
+_SELECT_PROJECT = _CACHED.where(Project.project_id == bindparam("project"))
 
 
 def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:

@@ -14,11 +14,12 @@ import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
 from joserfc.jwk import OKPKey
 from sqlalchemy import (
     ColumnElement,
+    Row,
     bindparam,
     or_,
     select,
@@ -37,19 +38,11 @@ from restante.models.auth import Audience, KeyPurpose, ServerKey
 from restante.models.database import DatabaseEpoch
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.statements import CompiledStatement
 
 PUBLICATION_DELAY = timedelta(seconds=330)
 """How long a key is published before it signs: the key set's 300 s cache lifetime plus a margin."""
 VERIFY_GRACE = timedelta(seconds=LIFETIME_SECONDS + 60)
 """How long a key still verifies after it stops signing: a token's lifetime plus a margin."""
-
-
-class ActiveKeyRow(NamedTuple):
-    """The key that currently signs."""
-
-    kid: str
-    private_encrypted: bytes
 
 
 class ServerKeys:
@@ -119,8 +112,8 @@ class ServerKeys:
             key.verifies_until = key.signs_until + VERIFY_GRACE
         session.flush()
 
-    def _find_active_row(self, session: Session, now: datetime) -> ActiveKeyRow | None:
-        return _ACTIVE_KEY.first(session, {"purpose": self.purpose.value, "now": now})
+    def _find_active_row(self, session: Session, now: datetime) -> Row[str, bytes] | None:
+        return session.execute(_ACTIVE_KEY, {"purpose": self.purpose.value, "now": now}).first()
 
 
 def encryption_purpose(purpose: str) -> str:
@@ -148,7 +141,7 @@ def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> Colu
     return or_(column.is_(None), column > now)
 
 
-_ACTIVE_KEY = CompiledStatement(
+_ACTIVE_KEY = (
     select(ServerKey.kid, ServerKey.private_encrypted)
     .where(
         ServerKey.purpose == bindparam("purpose"),
@@ -156,8 +149,7 @@ _ACTIVE_KEY = CompiledStatement(
         _null_or_after(ServerKey.verifies_until, bindparam("now")),
     )
     .order_by(ServerKey.created_at, ServerKey.kid)
-    .limit(1),
-    ActiveKeyRow,
+    .limit(1)
 )
 
 

@@ -23,7 +23,7 @@ from restante.coordination.assignments import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, lapses, lookup, rows, timeline
+from restante.inbox.events import failures, lapses, lookup, timeline
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
@@ -51,7 +51,6 @@ from restante.models.members import FormDraft
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.statements import BulkUpdate
 
 ERASED = "erased"
 """The reason of a cancellation, in place of the text that a person gave."""
@@ -143,7 +142,10 @@ def _erase_event(
         keys = ordering.lock_keys(session, ordering.key_ids([event.row]))
         transitions.release_keys(session, [event.row], keys)
         # The ordering key keeps its counters, but nothing links it to this event any more.
-        _UNLINK.defer(session, [(rows.primary_key(event.row), ())])
+        unlink = update(InboxEvent).values(payload_bytes=0, key_hash=None)
+        session.execute(
+            unlink.filter_by(recipient_id=event.recipient_id, sequence_number=event.sequence_number)
+        )
     lapses.delete_lapses(session, [event_id])
     session.execute(delete(EventFailure).where(EventFailure.event_id == event_id))
     _erase_amendments(session, tenant_id, event_id)
@@ -279,6 +281,3 @@ def _erase_task(session: Session, task_id: bytes) -> None:
         .where(A2ATask.task_id == task_id)
         .values(context_id=context_id.encode(), context_hash=hash_key(context_id), stored_bytes=0)
     )
-
-
-_UNLINK = BulkUpdate(InboxEvent, payload_bytes=0, key_hash=None)

@@ -16,8 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.models.notifications import Node, OpenStream
 from restante.storage.clock import clock_offset, database_now, utc_now_plus
-from restante.storage.loading import change_rows
-from restante.storage.statements import BulkInsert, CompiledStatement
+from restante.storage.loading import change_rows, insert_many
 
 MAX_STREAMS_PER_AGENT = 8
 NODE_TIMEOUT = timedelta(seconds=30)
@@ -43,26 +42,34 @@ def write_changes(
     """Insert the opened streams and delete the closed ones."""
     if opened:
         now = database_now(session)
-        rows = [
-            (s.stream_id, s.recipient_id, node_id, now - timedelta(seconds=s.age_seconds))
-            for s in opened
-        ]
-        _INSERT.defer(session, rows)
+        insert_many(
+            session,
+            OpenStream,
+            [
+                {
+                    "stream_id": stream.stream_id,
+                    "recipient_id": stream.recipient_id,
+                    "node_id": node_id,
+                    "opened_at": now - timedelta(seconds=stream.age_seconds),
+                }
+                for stream in opened
+            ],
+        )
     if closed:
-        _DELETE.defer(session, {"streams": sorted(closed)})
+        session.execute(_DELETE, {"streams": sorted(closed)})
 
 
 def delete_excess_streams(session: Session, recipient_ids: Collection[bytes]) -> list[bytes]:
     """Delete the rows of all but each agent's eight newest streams, and return their ids."""
-    rows = _STREAMS_BY_AGENT.rows(session, {"recipients": sorted(recipient_ids)})
+    rows = session.execute(_STREAMS_BY_AGENT, {"recipients": sorted(recipient_ids)}).all()
     counts: dict[bytes, int] = {}
     surplus: list[bytes] = []
-    for stream_id, recipient_id in rows:
-        counts[recipient_id] = counts.get(recipient_id, 0) + 1
-        if counts[recipient_id] > MAX_STREAMS_PER_AGENT:
-            surplus.append(stream_id)
+    for row in rows:
+        counts[row.recipient_id] = counts.get(row.recipient_id, 0) + 1
+        if counts[row.recipient_id] > MAX_STREAMS_PER_AGENT:
+            surplus.append(row.stream_id)
     if surplus:
-        _DELETE.defer(session, {"streams": sorted(surplus)})
+        session.execute(_DELETE, {"streams": sorted(surplus)})
     return surplus
 
 
@@ -121,11 +128,8 @@ def prune_nodes(session: Session) -> int:
     return len(dead)
 
 
-_INSERT = BulkInsert(OpenStream, "stream_id", "recipient_id", "node_id", "opened_at")
-_DELETE = CompiledStatement(
-    delete(OpenStream).where(OpenStream.stream_id.in_(bindparam("streams", expanding=True)))
-)
-_STREAMS_BY_AGENT = CompiledStatement(
+_DELETE = delete(OpenStream).where(OpenStream.stream_id.in_(bindparam("streams", expanding=True)))
+_STREAMS_BY_AGENT = (
     select(OpenStream.stream_id, OpenStream.recipient_id)
     .where(OpenStream.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(OpenStream.recipient_id, OpenStream.opened_at.desc(), OpenStream.stream_id.desc())

@@ -55,7 +55,7 @@ class CompiledStatement(Generic[RowT_co]):
     """A Core statement with named parameters. A list or a range is the value of an IN.
 
     Args:
-        core: The SELECT, UPDATE or DELETE.
+        core: The SELECT or UPDATE.
         row_type: The named tuple or dataclass for a SELECT's rows. The default is a plain tuple.
 
     Raises:

@@ -10,18 +10,13 @@ from sqlalchemy.orm import Session
 from restante.models import Model
 from restante.models.accounts import Tenant, TenantStatus
 from restante.models.policies import POLICIES
-from restante.models.types import as_stored
-from restante.storage.statements import CompiledStatement
 
-_STATUS = CompiledStatement(
-    select(as_stored(Tenant.status)).where(Tenant.tenant_id == bindparam("tenant"))
-)
+_STATUS = select(Tenant.status).where(Tenant.tenant_id == bindparam("tenant"))
 
 
 def load_tenant_status(session: Session, tenant_id: bytes) -> TenantStatus | None:
     """Return a tenant's status, or None if the tenant does not exist."""
-    row = _STATUS.first(session, {"tenant": tenant_id})
-    return None if row is None else TenantStatus(row[0])
+    return session.scalar(_STATUS, {"tenant": tenant_id})
 
 
 @cache

@@ -7,33 +7,36 @@ across all nodes.
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
-from typing import Any
+from typing import Any, Protocol
 
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante.accounts.enrollment import (
-    AuthenticatedClient,
-    LiveCredentialRow,
-    load_live_credentials,
-    parse_client_id,
-)
+from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.oauth.login_clients import find_document_host
 from restante.auth.signatures.jwk import PublicKey, VerifyingKey, parse_jwk, thumbprint
 from restante.ids import Prefix, encode_id
 from restante.models.auth import PUBLIC_JWK, Algorithm, UsedAssertion
-from restante.models.types import not_null
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.tokens import decode_base64url, hash_secret
+
+
+class AssertionKeyRow(Protocol):
+    """A public key that may have signed a client assertion."""
+
+    credential_id: bytes
+    principal_id: bytes
+    tenant_id: bytes
+    public_jwk: Mapping[str, str]
+
 
 ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 ALGORITHMS: Mapping[Algorithm, str] = {
@@ -120,8 +123,8 @@ def _parse_assertion(assertion: str) -> _ParsedAssertion | None:
 
 
 def _find_signer(
-    parsed: _ParsedAssertion, rows: Sequence[LiveCredentialRow]
-) -> LiveCredentialRow | None:
+    parsed: _ParsedAssertion, rows: Sequence[AssertionKeyRow]
+) -> AssertionKeyRow | None:
     """Return the credential whose key signed the assertion, or None.
 
     If there is no candidate key, a dummy key is tried, so that timing does not reveal whether the
@@ -129,7 +132,7 @@ def _find_signer(
     """
     kid, tried = parsed.header.get("kid"), 0
     for row in rows:
-        jwk = json.loads(not_null(row.public_jwk))
+        jwk = row.public_jwk
         names = (thumbprint(jwk), encode_id(Prefix.KEY, row.credential_id), jwk.get("kid"))
         algorithm, key = parse_jwk(jwk)
         if parsed.header.get("alg") != ALGORITHMS[algorithm] or kid not in (None, *names):

@@ -28,7 +28,7 @@ from restante_agent.worker.stream import NotificationListener
 POLL_SECONDS = 2.0
 """The time between counts while the notification stream is down."""
 STREAMING_POLL_SECONDS = 30.0
-"""A stream that is silent for this long causes a count, because its connection may have died."""
+"""The time between counts while it is up. This covers a connection that died silently."""
 MIN_GAP_SECONDS = 0.1
 QUIET_SECONDS = 5.0
 """An agent that has held no lease for this long has stopped working through its inbox."""
@@ -170,23 +170,18 @@ class WakeWatcher:
         return not self._has_new_events and now < self._busy_at + QUIET_SECONDS
 
     async def _sleep(self) -> None:
-        """Sleep until a notification arrives or the next count is due."""
-        counted_at, seconds = clock.elapsed_seconds(), math.inf
+        """Sleep until a notification arrives, the stream opens or closes, or the next count is due."""
+        schedule = self._state.schedule
+        was_streaming = schedule.is_streaming
+        seconds = (
+            STREAMING_POLL_SECONDS if was_streaming and schedule.trusts_stream else POLL_SECONDS
+        )
         if self._previous is not None and self._previous[1]:
             # Claims send no notification. Look for them, less often as the pause grows.
-            seconds = max(1.0, self._pauses.pause_seconds / FIRST_PAUSE_SECONDS)
-            seconds = min(seconds, STREAMING_POLL_SECONDS)
+            seconds = min(seconds, max(1.0, self._pauses.pause_seconds / FIRST_PAUSE_SECONDS))
         await self._state.sleep(
-            seconds, unless=lambda: self._has_rung or self._is_poll_due(counted_at)
+            seconds, unless=lambda: self._has_rung or schedule.is_streaming != was_streaming
         )
-
-    def _is_poll_due(self, counted_at: float) -> bool:
-        """Return whether to count without a notification. A trusted stream's frames postpone that."""
-        schedule, now = self._state.schedule, clock.elapsed_seconds()
-        if not schedule.trusts_stream:
-            return now - counted_at >= POLL_SECONDS
-        seconds = STREAMING_POLL_SECONDS if schedule.is_streaming else POLL_SECONDS
-        return now - max(counted_at, schedule.last_frame_at) >= seconds
 
     async def _on_ring(self) -> None:
         self._has_rung = True

@@ -40,7 +40,7 @@ class PollSchedule:
     def __init__(self, *, random: Random, now: float) -> None:
         self.is_streaming = self.trusts_stream = False
         self.stream_covers_claims = True
-        self.last_frame_at = self._stream_opened_at = now
+        self._stream_opened_at = now
         self._relies_on_stream = False
         self._random = random
         self._poll_at, self._interval = now, MIN_POLL_SECONDS
@@ -62,7 +62,6 @@ class PollSchedule:
         if not self.is_streaming:
             self.is_streaming, self._stream_opened_at = True, now
         self.trusts_stream |= now - self._stream_opened_at >= STREAM_TRIAL_SECONDS
-        self.last_frame_at = now
         # A poll that became due during a sleep stays due, because the frame may be an old one.
         if self._relies_on_stream and self.stream_covers_claims and now < self._poll_at:
             self._poll_at = now + MAX_POLL_SECONDS
@@ -73,8 +72,6 @@ class PollSchedule:
             self.is_streaming = False
             self.trusts_stream &= announced
             self._relies_on_stream &= announced
-            if announced:
-                self.last_frame_at = now
             self._interval = MIN_POLL_SECONDS
             delay = RECONNECT_GRACE_SECONDS if self._relies_on_stream else MIN_POLL_SECONDS
             self._poll_at = min(self._poll_at, now + self._add_jitter(delay))

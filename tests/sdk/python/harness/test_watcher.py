@@ -232,20 +232,3 @@ async def test_gate_that_closes_later_is_reported_once(inbox: WatchedInbox) -> N
     check = AsyncMock(side_effect=[*[error] * 130, 1])
     with patch.object(watcher, "check", check), patch.object(agent_clock, "sleep_async"):
         assert (await watcher.wait(), reported) == (1, [error])
-
-
-async def test_watcher_polls_only_without_a_working_stream(inbox: WatchedInbox) -> None:
-    watcher, clock = await inbox.start(), inbox.clock
-    schedule, counted_at = watcher._state.schedule, clock.now
-
-    def polls_after(seconds: float) -> bool:
-        clock.now += seconds
-        with patch.object(agent_clock, "elapsed_seconds", clock):
-            return watcher._is_poll_due(counted_at)
-
-    for is_on_trial in (True, False, False, False):
-        schedule.frame_received(clock.now)
-        assert polls_after(28) is is_on_trial
-    assert polls_after(2)
-    schedule.stream_lost(clock.now, announced=True)
-    assert [polls_after(1), polls_after(1)] == [False, True]
