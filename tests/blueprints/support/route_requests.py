@@ -192,7 +192,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("GET", "/api/v1/schedules"): NO_BODY,
     ("GET", SCHEDULE): NO_BODY,
     ("PUT", SCHEDULE): ValidRequest(
-        lambda ids: {"cron": LEAP_DAY, "event": {**PUBLICATION, "recipients": [ids.other]}}
+        lambda ids: {"cron": "30 12 29 2 *", "event": {**PUBLICATION, "recipients": [ids.other]}}
     ),
     ("PATCH", SCHEDULE): with_body(paused=True),
     ("DELETE", SCHEDULE): NO_BODY,
