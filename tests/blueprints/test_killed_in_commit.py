@@ -64,6 +64,8 @@ RETRY_RESULTS: dict[tuple[str, str], RetryResult] = {
     # Every request to erase is audited.
     ("POST", "/api/v1/admin/events/<event_id>/erase"): RetryResult(changes=True),
 }
+SEARCHES_FIRST = "POST /api/v1/admin/events/cancel"
+"""This request reads in several short transactions. Only its last one may write."""
 BODIES: dict[str, Any] = {
     f"{A}/inbox/claim": {"limit": 1, "claim_id": "a-claim-that-is-repeated"},
     f"{A}/inbox/commit": {"through_cursor": 3},
@@ -213,17 +215,19 @@ def test_request_killed_during_commit_is_atomic(home: Home, engine: Engine) -> N
     engines = [database.engine, engine]
     base = snapshot(database)
     for case in home.cases():
-        die_in_commit(case.act, engines, Moment.BEFORE)
-        assert count_changes(base, snapshot(database)) == {}, case.name
         with counted_commits(database.engine) as commits:
             status, first = case.act()
         assert status in (200, 201, 202), (case.name, first)
-        assert len(commits) == 1, f"{case.name} has {len(commits)} commits"
+        assert len(commits) == 1 or case.name == SEARCHES_FIRST, (
+            f"{case.name} has {len(commits)} commits"
+        )
         now = snapshot(database)
         whole = count_changes(base, now)
         restore_snapshot(database, base, now)
 
-        die_in_commit(case.act, engines, Moment.AFTER)
+        die_in_commit(case.act, engines, Moment.BEFORE, len(commits))
+        assert count_changes(base, snapshot(database)) == {}, case.name
+        die_in_commit(case.act, engines, Moment.AFTER, len(commits))
         left = snapshot(database)
         assert count_changes(base, left) == whole != {}, case.name
         again, response = case.act()

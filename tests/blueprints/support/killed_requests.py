@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
+from itertools import count
 from typing import Any
 
 from sqlalchemy import Engine, delete, insert, text
@@ -29,8 +30,10 @@ class Moment(StrEnum):
     AFTER = "after"
 
 
-def die_in_commit(act: Callable[[], object], engines: list[Engine], moment: Moment) -> None:
-    """Run `act` in a fork that is killed at its first commit on `engines[0]`.
+def die_in_commit(
+    act: Callable[[], object], engines: list[Engine], moment: Moment, number: int
+) -> None:
+    """Run `act` in a fork that is killed at a commit on `engines[0]`, counted from 1.
 
     Pass every open engine, because connections must be closed before forking.
     """
@@ -38,7 +41,7 @@ def die_in_commit(act: Callable[[], object], engines: list[Engine], moment: Mome
         engine.dispose()
     pid = os.fork()
     if pid == 0:
-        _act_and_die(act, engines[0], moment)
+        _act_and_die(act, engines[0], moment, number)
     _, status = os.waitpid(pid, 0)
     assert os.WIFSIGNALED(status), f"it ended by itself: {os.waitstatus_to_exitcode(status)}"
     assert os.WTERMSIG(status) == signal.SIGKILL
@@ -46,16 +49,19 @@ def die_in_commit(act: Callable[[], object], engines: list[Engine], moment: Mome
         wait_until(lambda: _is_alone(engines[0]), "the server has let the dead one's locks go")
 
 
-def _act_and_die(act: Callable[[], object], engine: Engine, moment: Moment) -> None:
+def _act_and_die(act: Callable[[], object], engine: Engine, moment: Moment, number: int) -> None:
     """Never returns."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(TIMEOUT_SECONDS)
     commit: Callable[[Any], None] = engine.dialect.do_commit
+    numbers = count(1)
 
     def killed(connection: Any) -> None:
-        if moment is Moment.AFTER:
+        is_fatal = next(numbers) == number
+        if moment is Moment.AFTER or not is_fatal:
             commit(connection)
-        os.kill(os.getpid(), signal.SIGKILL)
+        if is_fatal:
+            os.kill(os.getpid(), signal.SIGKILL)
 
     vars(engine.dialect)["do_commit"] = killed
     try:

@@ -163,7 +163,7 @@ def test_expiry_before_availability_is_rejected(inbox: AgentInbox) -> None:
     ):
         with unchanged(inbox.database), pytest.raises(ValidationFailed) as refused:
             inbox.publish_many([inbox.publication(), inbox.publication(**members)])
-        assert refused.value.members["errors"][0]["pointer"] == "/events/1/expires_at"
+        assert refused.value.members["errors"][0]["pointer"] == f"/events/1/{next(iter(members))}"
 
 
 def test_invalid_recipient_rejects_the_whole_publication(
