@@ -187,7 +187,7 @@ def change_agent(
     if changed.get("max_claims_per_hour", 0) is None:
         agent.claims_in_hour, agent.claim_hour_ends_at = 0, None
     session.flush()
-    if was_throttled:
+    if was_throttled or "max_in_flight" in changed:
         notify_agent(session, admin.tenant_id, agent.id)  # Does nothing if it is still throttled.
     # The audit log cannot be erased, so it does not get the agent's own text.
     reason = ", ".join(

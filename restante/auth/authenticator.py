@@ -368,7 +368,9 @@ def reauthorize_streams(
     if not tokens:
         return {}
     lookups = [
-        token_state.TokenLookup(claims) for claims in tokens if claims.kind is PrincipalKind.AGENT
+        token_state.TokenLookup(claims, ScopeAction.READ)
+        for claims in tokens
+        if claims.kind is PrincipalKind.AGENT
     ]
     snapshot = token_state.load_snapshot(session, lookups)
     readable = {

@@ -20,7 +20,7 @@ from restante.models.accounts import Client, GrantedScope, Tenant, TenantStatus
 from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
 from restante.models.database import DatabaseEpoch
 from restante.models.types import AnySelect, as_stored
-from restante.permissions.scopes import ProjectScope, Scope, parse_scopes
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scopes
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.statements import CompiledStatement
 
@@ -73,13 +73,21 @@ class TokenState(NamedTuple):
 
 
 class TokenLookup:
-    """The rows to look up for one token, and the rules that interpret them."""
+    """The rows to look up for one token, and the rules that interpret them.
 
-    __slots__ = ("_revocation", "_server_key", "claims", "grant_names", "row_keys")
+    With an `action`, the token's scopes for anything else count as not granted, which saves rows.
+    """
 
-    def __init__(self, claims: Claims) -> None:
+    __slots__ = ("_revocation", "_scopes", "_server_key", "claims", "grant_names", "row_keys")
+
+    def __init__(self, claims: Claims, action: ScopeAction | None = None) -> None:
         self.claims = claims
-        self.grant_names = {name for scope in claims.scopes for name in _covering_grants(scope)}
+        self._scopes = [
+            scope
+            for scope in claims.scopes
+            if action is None or (isinstance(scope, ProjectScope) and scope.action is action)
+        ]
+        self.grant_names = {name for scope in self._scopes for name in _covering_grants(scope)}
         self._revocation = (RowKind.REVOKED_TOKEN, claims.principal_id, claims.token_id)
         self._server_key = (RowKind.SERVER_KEY, None, claims.kid)
         self.row_keys = frozenset[RowKey](
@@ -109,7 +117,7 @@ class TokenLookup:
             return list(parse_scopes(names))
         return [
             scope
-            for scope in self.claims.scopes
+            for scope in self._scopes
             if not state.rows.isdisjoint(self._grant_keys(_covering_grants(scope)))
         ]
 

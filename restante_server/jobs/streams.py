@@ -67,7 +67,9 @@ class AgentHeartbeatJob(Job):
     def _check_and_beat(self, streams: Sequence[Stream]) -> int:
         subscribers = {stream.subscriber for stream in streams}
         try:
-            allowed = self.database.run(lambda session: reauthorize_streams(session, subscribers))
+            allowed = self.database.run(
+                partial(reauthorize_streams, tokens=subscribers), delivery=True
+            )
         except (RestanteError, SQLAlchemyError):
             self._beat_unchecked(streams)
             return 0

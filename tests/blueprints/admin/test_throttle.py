@@ -38,3 +38,15 @@ def test_raising_the_limit_notifies_the_agent_and_keeps_the_count(
 def test_invalid_limit_returns_422(world: World, alice: Caller, value: Any) -> None:
     response = change(administrator(world), alice, max_claims_per_hour=value)
     assert pointers(response) == ["/max_claims_per_hour"]
+
+
+def test_raising_max_in_flight_notifies_the_agent(world: World, alice: Caller) -> None:
+    admin = administrator(world)
+    change(admin, alice, max_in_flight=1)
+    for _ in range(2):
+        alice.publish(alice)
+    assert len(alice.claim()) == 1
+    main = world.state.database.run(lambda s: load_projects(s, world.tenants["acme"]))["main"]
+    with world.state.hub.subscribe(decode_id(Prefix.AGENT, alice.id) or b"", [main.id]) as waiter:
+        change(admin, alice, max_in_flight=2)
+        assert waiter.notified
