@@ -74,6 +74,8 @@ GIVE_WAY_SECONDS = dict.fromkeys(Queue, 0.03) | {Queue.LARGE: 0.002}
 """The delay of a permit, see `must_give_way`. A large webhook needs over a hundred permits."""
 ANONYMOUS_DELAY_FACTOR = 5
 MIN_ANONYMOUS_DELAY_SECONDS, MAX_ANONYMOUS_DELAY_SECONDS = 0.02, 0.5
+ANONYMOUS_BURST_SECONDS = 0.5
+"""How much running time the anonymous requests of one queue may use beyond their share."""
 LARGE_BYTES = 64 * 1024
 """The size above which a request or response body counts against a memory budget."""
 BUDGET_BODIES = 12
@@ -156,6 +158,7 @@ class Scheduler:
         self._on_wait = on_wait
         self._latest_tenant = b""
         self._latest_at = self._previous_tenant_at = -inf
+        self._anonymous_paid_at = dict.fromkeys(Queue, -inf)
 
     def mark_active(self, tenant: bytes) -> None:
         """Record a tenant's request, which lowers the share of the other tenants for a while."""
@@ -167,6 +170,17 @@ class Scheduler:
         """Return whether another tenant has sent a request in the last `ACTIVE_SECONDS`."""
         seen_at = self._previous_tenant_at if tenant == self._latest_tenant else self._latest_at
         return time.monotonic() - seen_at < ACTIVE_SECONDS
+
+    def charge_anonymous(self, queue: Queue, seconds: float) -> bool:
+        """Count an anonymous request's running time, and return whether its queue is flooded.
+
+        A flood over one or two connections has no waiting requests, so it is found by its share of
+        the time (a leaky bucket).
+        """
+        now, burst = time.monotonic(), ANONYMOUS_DELAY_FACTOR * ANONYMOUS_BURST_SECONDS
+        debt = max(0.0, self._anonymous_paid_at[queue] - now) + ANONYMOUS_DELAY_FACTOR * seconds
+        self._anonymous_paid_at[queue] = now + min(debt, 2 * burst)
+        return debt > burst or self.permits[queue].count_waiting(ANONYMOUS) > 0
 
     def must_give_way(self, tenant: bytes, queue: Queue) -> bool:
         """Return whether a tenant has a backlog while another, which has none, runs a request."""
@@ -248,9 +262,10 @@ class Ticket:
 
     def delay_anonymous_flood(self) -> None:
         """Keep a finished request's permit for a multiple of its duration, to leave time for tenants."""
-        is_flood = self.is_running and self._scheduler.permits[self.queue].count_waiting(ANONYMOUS)
+        duration = time.monotonic() - self._started_at
+        is_flood = self.is_running and self._scheduler.charge_anonymous(self.queue, duration)
         if is_flood and self._scheduler.has_active_neighbor(ANONYMOUS):
-            seconds = ANONYMOUS_DELAY_FACTOR * (time.monotonic() - self._started_at)
+            seconds = ANONYMOUS_DELAY_FACTOR * duration
             time.sleep(min(max(seconds, MIN_ANONYMOUS_DELAY_SECONDS), MAX_ANONYMOUS_DELAY_SECONDS))
 
     def read_body(self, read: Callable[[], bytes], max_bytes: int) -> bytes:

@@ -178,7 +178,7 @@ def test_streams_survive_a_short_database_outage(
 ) -> None:
     stream = subscribe(inbox)
 
-    def away(work: object) -> None:
+    def away(work: object, **_options: bool) -> None:
         raise Overloaded
 
     with monkeypatch.context() as patch:

@@ -154,3 +154,10 @@ def test_event_list_cancels_only_what_it_shows(world: World, alice: Caller, bob:
     assert statuses == ["cancelled", "scheduled", "pending"]
     browser.post("/events/payloads", {"csrf": browser.token(), "text": "{"}, follow_redirects=True)
     assert "Cancel all" not in browser.page.text
+
+
+def test_dry_run_counts_the_inboxes_that_it_does_not_list(world: World, bob: Caller) -> None:
+    bob.publish(*(world.agent("acme", f"agent-{n}", verbs("main")) for n in range(12)))
+    browser = signed_in(world)
+    browser.get("/events/cancel?project=main")
+    assert "2 more inboxes 2 Events to cancel, in 12 inboxes 12" in browser.page.text
