@@ -78,6 +78,7 @@ OUTSIDE_CI = (
     "Alertmanager",
     "GNOME Keyring",
     "gitea",
+    "kube-apiserver",
     "traefik",
     "SmolLM2",
     "llama-server",

@@ -1,4 +1,4 @@
-"""Check the systemd units, Dockerfile and Compose file in deploy/."""
+"""Check the systemd units, Dockerfile, Compose file and Kubernetes manifest in deploy/."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import yaml
 from restante_server.config import PREFIX, Settings
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import find_blocks
+from tests.end_to_end.acceptance.pods import OBJECTS, SERVER, SERVER_POD
 from tests.support.paths import ROOT
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -191,3 +192,17 @@ def test_compose_files_are_consistent() -> None:
     assert not re.search(r"\$\{\w+\b(?!:\?)", str([COMPOSE, mysql]))
     assert (DEPLOY / "docker" / services["migrate"]["build"]["context"]).resolve() == ROOT
     assert (ROOT / services["migrate"]["build"]["dockerfile"]).is_file()
+
+
+def test_kubernetes_pod_matches_the_image() -> None:
+    image, context = dict(instructions()), SERVER_POD["securityContext"]
+    assert context["runAsUser"] == context["fsGroup"] == int(image["USER"])
+    assert SERVER["args"] == json.loads(image["CMD"])
+    assert {variable["name"].removesuffix("_FILE") for variable in SERVER["env"]} <= SETTINGS
+    assert SERVER["securityContext"]["readOnlyRootFilesystem"]
+    writable = {mount["mountPath"] for mount in SERVER["volumeMounts"] if "readOnly" not in mount}
+    assert writable == {image["VOLUME"], "/tmp"}  # noqa: S108 - A path in the image.
+    (port,) = OBJECTS["Service"]["spec"]["ports"]
+    assert SERVER["ports"] == [{"name": port["targetPort"], "containerPort": int(image["EXPOSE"])}]
+    _, delay = SERVER["lifecycle"]["preStop"]["exec"]["command"]
+    assert SERVER_POD["terminationGracePeriodSeconds"] > int(delay) + STOPPING_SECONDS
