@@ -47,7 +47,7 @@ def build_files(results: Results) -> dict[Path, str]:
     worker = results["worker"]["results"]
     blocks = {
         "conditions": format_conditions(results),
-        "summary": format_summary(worker),
+        "summary": format_summary(results),
         "worker": format_worker(worker),
         "latency": format_latency(worker),
         "relays": format_relays(results["relays"]["results"]),
@@ -93,13 +93,33 @@ def format_conditions(results: Results) -> str:
     return _format_notes(notes)
 
 
-def format_summary(worker: Result) -> str:
-    """Format each worker's rate, and its median latency when it was idle."""
+def format_summary(results: Results) -> str:
+    """Format each system's rate and latency, its time to catch up and the cost of idle agents."""
+    returning, connected = results["returning"]["results"], results["connected"]["results"]
+
+    def format_cell(scenario: Result, system: str, template: str) -> str:
+        cells = (template.format_map(row) for row in scenario["rows"] if row["system"] == system)
+        return next(cells, "-")
+
     return _format_table(
-        ["Worker", "Events per second", "From publish to an idle worker"],
         [
-            [row["system"], f"{row['rate']:,.0f}", f"{row['idle_ms']:.1f} ms"]
-            for row in _list_rows_with_latency(worker)
+            "System",
+            "Events per second",
+            "Publish to handler",
+            f"Catching up on {returning['events']:,} events",
+            f"{connected['agents']:,} idle agents",
+        ],
+        [
+            [
+                row["system"],
+                f"{row['rate']:,.0f}",
+                format_ms(row["idle_ms"]),
+                format_cell(returning, row["system"], "{last_seconds:,.1f} s"),
+                format_cell(
+                    connected, row["system"], "{memory_mib:,} MiB, {cpu_cores:.1%} of a core"
+                ),
+            ]
+            for row in _list_rows_with_latency(results["worker"]["results"])
         ],
     )
 

@@ -101,11 +101,16 @@ def _grant_scope(page: Page) -> None:
     expect(page.get_by_text("Changes applied.")).to_be_visible()
 
 
-def _approve_callback(page: Page) -> None:
+def open_callback_review(page: Page) -> None:
+    """Open the page on which an admin approves the sample callback."""
     wait_for_count(page, "sample-shipping", "6 pending")
     page.goto("/overview")
     reload_until_visible(page.get_by_role("link", name="Review callback")).click()
     reload_until_visible(page.get_by_role("link", name="Review 127.0.0.1")).click()
+
+
+def _approve_callback(page: Page) -> None:
+    open_callback_review(page)
     page.get_by_role("button", name="Approve callback").click()
     expect(page.get_by_role("button", name="Approve callback")).to_be_hidden()
 
