@@ -18,7 +18,7 @@ from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.models.types import ConvertedText
 from restante.storage import migrate
-from restante.storage.diagnostics import check_connection
+from restante.storage.diagnostics import check_connection, check_server
 from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
 
 MIGRATIONS = Path(context.script.dir)
@@ -94,3 +94,5 @@ def run(connection: sa.Connection) -> None:
 
 with exclusive_transaction(current_app.extensions["migrate"].db.engine) as locked:
     run(locked)
+# The test of the row locks needs a row, which a new database has only now.
+check_server(locked.engine).require_supported()

@@ -34,7 +34,13 @@ from tests.support.databases.per_worker import (
     lasting_sqlite_urls,
 )
 from tests.support.databases.servers import DatabaseServer, start
-from tests.support.databases.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
+from tests.support.databases.session import (
+    APPLICATION_KINDS,
+    DEFAULT_KINDS,
+    KINDS,
+    ServersOfRun,
+    known_url,
+)
 from tests.support.factories import AgentInbox, Tenant, make_tenant
 from tests.support.processes import NO_KEYCHAIN
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -75,8 +81,8 @@ hypothesis.settings.load_profile(
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--backends",
-        default=",".join(APPLICATION_KINDS),
-        help="databases to test on, comma-separated (default: %(default)s)",
+        default=",".join(DEFAULT_KINDS),
+        help="databases to test on, comma-separated; also oceanbase (default: %(default)s)",
     )
     parser.addoption(
         "--all-databases",

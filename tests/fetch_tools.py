@@ -25,6 +25,7 @@ from tests.support.programs import (
     identity_providers,
     local_model,
     node_postgres,
+    seekdb,
 )
 from tests.support.programs.a2a_clients.install import install_javascript_client
 from tests.support.programs.generated_clients import install as generators
@@ -45,6 +46,7 @@ def ensure_jq() -> None:
 
 TOOLS: dict[str, Callable[[], object]] = {
     "MariaDB": mariadb.ensure,
+    "seekdb": seekdb.server_command,
     "node-postgres": node_postgres.install,
     "Chromium": chromium.program,
     "jq": ensure_jq,
@@ -84,6 +86,7 @@ OUTSIDE_CI = (
     "llama-server",
     "mysql-8.0",
     "mysql-8.4",
+    "seekdb",
     "mcp-remote",
     "openapi-python-client",
     "openapi-typescript",

@@ -25,8 +25,10 @@ from restante.models.notifications import Notification
 from restante.models.types import Id, Instant
 from restante.notifications.notify import InboxSignal, notify
 from restante.storage.clock import database_now
+from restante.storage.delivery_session import get_connection
 from restante.storage.failures import Refusal, classify
 from restante.storage.loading import change_rows
+from restante.storage.mysql import oceanbase
 from restante.storage.statements import CompiledStatement
 
 GAP_TIMEOUT_SECONDS = 10.0
@@ -98,17 +100,26 @@ class Tailer:
     def _expire_gaps(self, session: Session) -> None:
         now = self._clock()
         old = [i for i, since in self._gaps.items() if since < now - GAP_TIMEOUT_SECONDS]
-        if old and _count_rows(session, Notification.notification_id.in_(old)) != 0:
+        if old and _count_rows(session, Notification.notification_id.in_(old), gaps=old) != 0:
             self._gaps |= dict.fromkeys(old, now)
             return
         for notification_id in old:
             del self._gaps[notification_id]
 
 
-def _count_rows(session: Session, condition: ColumnElement[bool]) -> int | None:
-    """Count the matching rows. Return None if one is locked, which is how an uncommitted row shows."""
+def _count_rows(
+    session: Session, condition: ColumnElement[bool], *, gaps: Collection[int] = ()
+) -> int | None:
+    """Count the matching rows. Return None if one is locked, which is how an uncommitted row shows.
+
+    On OceanBase, an uncommitted row shows only if its id is in `gaps`. It blocks no DELETE there.
+    """
     query = select(func.count()).select_from(Notification).where(condition)
     try:
+        if oceanbase.is_oceanbase(get_connection(session).dialect):
+            keys = [{"notification_id": notification_id} for notification_id in gaps]
+            oceanbase.check_no_pending_insert(session, Notification, keys)
+            return session.scalar(query)
         return session.scalar(query.with_for_update(read=True, nowait=True))
     except DBAPIError as error:
         if classify(error) is not Refusal.CONFLICT:

@@ -6,7 +6,7 @@ import re
 import shutil
 import sqlite3
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
@@ -14,7 +14,9 @@ from sqlalchemy import Connection, Engine, text
 from sqlalchemy.exc import DBAPIError
 
 from restante.errors import UnsupportedDatabase
+from restante.storage.mysql import oceanbase
 from restante.storage.mysql.failover import REQUIRED_GRANT
+from restante.storage.mysql.row_locks import find_lock_defect
 
 
 class Severity(StrEnum):
@@ -115,7 +117,7 @@ def _data_loss_warning(name: str, variables: Mapping[str, str]) -> Finding:
     )
 
 
-MIN_VERSIONS = {"MySQL": (8, 0), "MariaDB": (10, 6), "SQLite": (3, 35)}
+MIN_VERSIONS = {"MySQL": (8, 0), "MariaDB": (10, 6), "SQLite": (3, 35), **oceanbase.MIN_VERSIONS}
 _VERSION = re.compile(r"(?:5\.5\.5-)?(\d+)\.(\d+)(?:\.(\d+))?")
 
 
@@ -140,28 +142,31 @@ class ServerReport:
 
 
 def check_server(engine: Engine) -> ServerReport:
-    """Connect to the server and check it without changing anything."""
+    """Check the server's settings and test its row locks, without changing anything."""
     with engine.connect() as connection:
-        return check_connection(connection)
+        report = check_connection(connection)
+        is_refused = any(finding.level is Severity.FATAL for finding in report.findings)
+        if is_refused or connection.dialect.name == "sqlite":
+            return report
+        return replace(report, findings=(*report.findings, *_check_row_locks(connection)))
 
 
 def check_connection(connection: Connection) -> ServerReport:
-    """Check the server through an open connection."""
+    """Check the server's version and settings through an open connection."""
     if connection.dialect.name == "sqlite":
         version: tuple[int, ...] = sqlite3.sqlite_version_info
         findings = [*_check_version("SQLite", version), *_check_sqlite(connection)]
         return ServerReport("SQLite", version, tuple(findings))
     version_text = str(connection.execute(text("SELECT VERSION()")).scalar())
     product = "MariaDB" if "mariadb" in version_text.lower() else "MySQL"
-    version = parse_version(version_text)
+    release = oceanbase.parse_release(version_text)
+    product, version = release or (product, parse_version(version_text))
     variables = _load_variables(connection)
     findings = [*_check_version(product, version)]
     if not findings:
-        findings += [
-            *_check_isolation(variables, connection),
-            *_check_cluster(variables, connection),
-        ]
-        findings += check_durability(variables)
+        findings += _check_isolation(variables, connection)
+        if release is None:  # OceanBase has MySQL's variables for these, but ignores them.
+            findings += [*_check_cluster(variables, connection), *check_durability(variables)]
     return ServerReport(product, version, tuple(findings))
 
 
@@ -173,11 +178,23 @@ def parse_version(version_text: str) -> tuple[int, ...]:
 
 def _check_version(product: str, version: tuple[int, ...]) -> Iterator[Finding]:
     minimum = MIN_VERSIONS[product]
-    if version[:2] < minimum:
+    if version < minimum:
         found, required = (".".join(map(str, numbers)) for numbers in (version, minimum))
         yield Finding.fatal(
             "version",
             f"{product} {found} is too old. Upgrade to {product} {required} or newer.",
+        )
+
+
+def _check_row_locks(connection: Connection) -> Iterator[Finding]:
+    with connection.engine.connect() as rival:
+        defect = find_lock_defect(connection, rival)
+    if defect is not None:
+        yield Finding.fatal(
+            "row_locks",
+            f"The database's row locks do not work: {defect}. Two consumers could claim the same "
+            "event. TiDB is a known case. Use MySQL, MariaDB or OceanBase, and make any database "
+            "proxy send all statements to the primary.",
         )
 
 

@@ -14,6 +14,7 @@ from sqlalchemy import Engine, create_engine, event
 from restante.storage import sqlite_statements
 from restante.storage.clock import register_clock_functions
 from restante.storage.failures import Refusal, classify
+from restante.storage.mysql import oceanbase
 from restante.storage.mysql.batch import collect_results
 from restante.storage.mysql.commit_marks import track_changes
 from restante.storage.mysql.connector import RECYCLE_SECONDS, Connector
@@ -84,8 +85,11 @@ def configure_engine(engine: Engine, url: str) -> Engine:
     locator = PrimaryLocator(address.hosts) if len(address.hosts) > 1 else None
 
     @event.listens_for(engine, "do_connect")
-    def _on_connect(_dialect: Any, _record: Any, _cargs: Any, cparams: dict[str, Any]) -> Any:
-        return locator.connect(connector, cparams) if locator else connector.connect(**cparams)
+    def _on_connect(dialect: Any, _record: Any, _cargs: Any, cparams: dict[str, Any]) -> Any:
+        driver = locator.connect(connector, cparams) if locator else connector.connect(**cparams)
+        if driver.oceanbase_release:
+            oceanbase.adapt_dialect(dialect, driver.oceanbase_release)
+        return driver
 
     track_changes(engine)
     event.listen(engine, "do_execute_no_params", collect_results)

@@ -12,6 +12,7 @@ from enum import Enum, auto
 
 from sqlalchemy.exc import DBAPIError
 
+from restante.storage.mysql import oceanbase
 from restante.storage.mysql.failover import WRITE_REJECTED_CODES
 
 
@@ -56,7 +57,18 @@ _CODES = {
         1105,  # "Unknown error", which Vitess and Aurora use for their own failures.
     ),
 }
-_BY_CODE = {code: refusal for refusal, codes in _CODES.items() for code in codes}
+# MySQL and MariaDB use some of these numbers too, but only for features that Restante does not use.
+_OCEANBASE_CODES = {
+    Refusal.CONFLICT: oceanbase.CONFLICT_CODES,
+    Refusal.READ_ONLY: oceanbase.READ_ONLY_CODES,
+    Refusal.DISK_FULL: oceanbase.DISK_FULL_CODES,
+    Refusal.UNAVAILABLE: oceanbase.UNAVAILABLE_CODES,
+}
+_BY_CODE = {
+    code: refusal
+    for refusal, codes in (*_CODES.items(), *_OCEANBASE_CODES.items())
+    for code in codes
+}
 # The operating system's errors, the client library's (which proxies also send), and ProxySQL's.
 _UNAVAILABLE_RANGES = (range(1, 1000), range(2000, 3000), range(9000, 10_000))
 _BY_SQLSTATE_PREFIX = {

@@ -25,6 +25,8 @@ from restante.models.inbox import InboxEvent, QueueEntry
 from restante.models.types import AnySelect
 from restante.permissions.principal import CachedProject
 from restante.storage.clock import utc_now
+from restante.storage.delivery_session import get_connection
+from restante.storage.mysql.oceanbase import is_oceanbase
 from restante.storage.statements import CompiledStatement
 
 SPARE_CANDIDATES = 16
@@ -72,6 +74,13 @@ def lock_next(
     Returns:
         The locked rows in claim order, by recipient id. Nothing waits, so `read_at` is current.
     """
+    if is_oceanbase(get_connection(session).dialect):
+        # Its LIMIT also counts skipped rows, so a statement must list only rows that it may take.
+        return {
+            query.recipient_id: _lock_across_projects(session, *query, spare=0)
+            for query in queries
+            if query.projects
+        }
     single = [query for query in queries if len(query.projects) == 1]
     results = _LOCK_RANGE.rows_for_each(
         session,
@@ -104,12 +113,16 @@ def lock_last(
 
 
 def _lock_across_projects(
-    session: Session, recipient_id: bytes, projects: Sequence[CachedProject], limit: int
+    session: Session,
+    recipient_id: bytes,
+    projects: Sequence[CachedProject],
+    limit: int,
+    *,
+    spare: int = SPARE_CANDIDATES,
 ) -> list[ClaimableRow]:
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
     locked: list[ClaimableRow] = []
     candidates: list[ClaimCandidateRow] = []
-    spare = SPARE_CANDIDATES
     while remaining := limit - len(locked):
         wanted = min(remaining + spare, MAX_CANDIDATES)
         spare *= 2

@@ -40,6 +40,7 @@ from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.key_list import select_by_keys
 from restante.storage.loading import change_rows
+from restante.storage.mysql.oceanbase import check_no_pending_insert
 from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, may_wait, retry_count
 
@@ -270,6 +271,7 @@ def load_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
     if retry_count(session) and len(stored := find(_FIND)) == wanted:
         return stored
     try:
+        _check_not_reserved(session, keys)
         return find(_LOCK)
     except OperationalError as error:
         if not is_lock_conflict(error):
@@ -293,12 +295,18 @@ def look_up(session: Session, keys: Sequence[RequestKey]) -> Iterator[StoredResu
     for query in _build_queries(keys):
         _LOCK.defer_read(session, query, lambda found: stored.update(_index_by_key(found)))
     try:
+        _check_not_reserved(session, keys)
         yield stored
         session.connection()  # This sends the lookup if the block ran no query.
     except OperationalError as error:
         if is_lock_conflict(error):
             raise RetryTransaction from None
         raise
+
+
+def _check_not_reserved(session: Session, keys: Sequence[RequestKey]) -> None:
+    """Raise a lock conflict for a running request's key, on a database where `_LOCK` misses it."""
+    check_no_pending_insert(session, IdempotencyKey, [key._asdict() for key in keys])
 
 
 def _build_queries(keys: Sequence[RequestKey]) -> list[dict[str, Any]]:

@@ -1,9 +1,10 @@
-"""Open connections to MySQL and MariaDB: negotiate TLS, log in and set up the session."""
+"""Open connections to MySQL, MariaDB and OceanBase: negotiate TLS, log in and set up the session."""
 
 from __future__ import annotations
 
 import socket
 import time
+from dataclasses import replace
 from datetime import datetime
 from functools import cache
 from typing import Any
@@ -12,6 +13,7 @@ import pymysql
 from pymysql.constants import CLIENT, CR, ER, FIELD_TYPE
 from pymysql.converters import conversions
 
+from restante.storage.mysql import oceanbase
 from restante.storage.mysql.tls import TlsMode, explain_rejected_certificate
 from restante.storage.url import DEFAULT_PORT, DatabaseUrl
 
@@ -37,10 +39,12 @@ class Connection(pymysql.connections.Connection):
     Attributes:
         tls_mode: The mode in effect. The connection is encrypted unless this is `DISABLED`.
         pipelining: Whether a query may consist of several statements.
+        oceanbase_release: The server's release, if it is OceanBase.
     """
 
     tls_mode = TlsMode.DISABLED
     pipelining = False
+    oceanbase_release: oceanbase.Release | None = None
 
 
 class Connector:
@@ -67,7 +71,9 @@ class Connector:
         if self._options.pipelining is not False:
             flags = arguments["client_flag"] | CLIENT.MULTI_STATEMENTS
             connection = self._open(arguments | {"client_flag": flags})
-            if self._options.pipelining or _accepts_several_statements(connection):
+            if connection.oceanbase_release and not self._options.pipelining:
+                self._options = replace(self._options, pipelining=False)
+            elif self._options.pipelining or _accepts_several_statements(connection):
                 connection.pipelining = True
                 return connection
             connection.close()
@@ -121,7 +127,7 @@ class Connector:
                 connection.connect()
             else:
                 connection.connect(self._open_socket(host, port, arguments["read_timeout"]))
-            _extend_idle_timeout(connection)
+            _adapt_session(connection, arguments["read_timeout"])
         except Exception as error:  # noqa: BLE001 - Other kinds of server cause arbitrary errors.
             raise _explain(error, options.tls.mode) from None
         return connection
@@ -144,12 +150,20 @@ class Connector:
         return opened
 
 
-def _extend_idle_timeout(connection: Connection) -> None:
-    """Keep a server with a short `wait_timeout` from closing connections that wait in the pool."""
+def _adapt_session(connection: Connection, read_timeout_seconds: float) -> None:
+    """Set the variables that depend on the server. OceanBase's greeting does not name it."""
     with connection.cursor() as cursor:
-        cursor.execute("SELECT @@wait_timeout")
-        if int(cursor.fetchall()[0][0]) < RECYCLE_SECONDS:
+        cursor.execute("SELECT @@wait_timeout, VERSION()")
+        ((wait_timeout, version_text),) = cursor.fetchall()
+        # A short timeout would close connections that wait in the pool.
+        if int(wait_timeout) < RECYCLE_SECONDS:
             cursor.execute(f"SET wait_timeout={RECYCLE_SECONDS}")
+        connection.oceanbase_release = oceanbase.parse_release(version_text)
+        if connection.oceanbase_release:
+            setup = oceanbase.build_session_setup(
+                lock_wait_seconds=LOCK_WAIT_SECONDS, read_timeout_seconds=read_timeout_seconds
+            )
+            cursor.execute(setup)
 
 
 def _accepts_several_statements(connection: Connection) -> bool:

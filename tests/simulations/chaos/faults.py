@@ -334,6 +334,7 @@ FAULTS_BY_BACKEND: dict[str, dict[str, Fault]] = {
     "sqlite": ANYWHERE,
     "mariadb": ANYWHERE | WITH_DATABASE_SERVER | ON_SERVERS,
     "mysql": ANYWHERE | WITH_DATABASE_SERVER | ON_SERVERS,
+    "oceanbase": ANYWHERE | WITH_DATABASE_SERVER | ON_SERVERS,
     "cluster": ANYWHERE | WITH_DATABASE_SERVER | IN_A_GROUP,
 }
 CRASHES = (

@@ -18,6 +18,7 @@ import pymysql
 from tests.support.databases import mariadb, mysql
 from tests.support.ports import free_port
 from tests.support.processes import Process
+from tests.support.programs import seekdb
 from tests.support.waiting import wait_until
 
 KINDS = {"mariadb": mariadb, "mysql": mysql}
@@ -68,6 +69,17 @@ class DatabaseServer:
 
     def launch(self) -> None:
         """Start the process and wait until it answers; after a crash this includes recovery."""
+        self.process = self._start_process()
+        (self.folder / "pid").write_text(f"{self.process.pid}\n")
+        try:
+            wait_until(
+                self.answers, f"{self.kind} on port {self.port}", timeout_seconds=START_SECONDS
+            )
+        except BaseException:
+            self.kill()
+            raise
+
+    def _start_process(self) -> Process:
         data, scratch = self.folder / "data", self.folder / "tmp"
         # A starting server deletes all temporary tables in this directory, so it must not be
         # shared.
@@ -86,15 +98,7 @@ class DatabaseServer:
             *("--socket=server.sock", "--pid-file=server.pid"),
             *([] if os.geteuid() else ["--user=root"]),
         ]
-        self.process = Process(argv, log=self.folder / "server.log", cwd=data, tied=self.tied)
-        (self.folder / "pid").write_text(f"{self.process.pid}\n")
-        try:
-            wait_until(
-                self.answers, f"{self.kind} on port {self.port}", timeout_seconds=START_SECONDS
-            )
-        except BaseException:
-            self.process.kill()
-            raise
+        return Process(argv, log=self.folder / "server.log", cwd=data, tied=self.tied)
 
     def answers(self) -> bool:
         """Return whether the server accepts statements. Raise if it has exited."""
@@ -122,6 +126,30 @@ class DatabaseServer:
         self.launch()
 
 
+class SeekdbServer(DatabaseServer):
+    """OceanBase's single-node edition. It has no network, so socat forwards a port to its socket."""
+
+    _forwarder: Process
+
+    def _start_process(self) -> Process:
+        argv = [*seekdb.server_command(), "--base-dir", str(self.folder / "data"), *self.options]
+        listen = f"TCP-LISTEN:{self.port},bind=127.0.0.1,reuseaddr,fork,nodelay,backlog=512"
+        self._forwarder = Process(
+            ["socat", "-b", "65536", listen, "UNIX-CONNECT:data/run/sql.sock"],
+            log=self.folder / "socat.log",
+            cwd=self.folder,
+        )
+        return Process(argv, log=self.folder / "server.log")
+
+    def stop(self) -> None:
+        super().stop()
+        self._forwarder.kill_group()
+
+    def kill(self) -> None:
+        super().kill()
+        self._forwarder.kill_group()
+
+
 def start(
     kind: str,
     folder: Path,
@@ -136,6 +164,10 @@ def start(
     `durable=False` turns off flushing, which does not affect locking. With `tied`, the server exits
     when this process does.
     """
+    if kind == "oceanbase":
+        single_node = SeekdbServer(kind, folder.absolute(), port or free_port(), options, tied)
+        single_node.launch()
+        return single_node
     programs = KINDS[kind]
     programs.ensure()
     data, fresh = folder / "data", folder / "data.new"

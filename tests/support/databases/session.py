@@ -13,9 +13,11 @@ from tests.support.databases import servers
 from tests.support.databases.servers import DatabaseServer
 from tests.support.programs.unavailable import Unavailable
 
-KINDS = ("sqlite", "mariadb", "mysql")
+KINDS = ("sqlite", "mariadb", "mysql", "oceanbase")
 APPLICATION_KINDS = (*KINDS, "postgresql")
 """The databases that can hold an application's outbox."""
+DEFAULT_KINDS = tuple(kind for kind in APPLICATION_KINDS if kind != "oceanbase")
+"""OceanBase starts only on request, as in tests/end_to_end/acceptance/test_oceanbase.py."""
 MEMORY, ROOM_BYTES = "/dev/shm", 6 * 2**30  # noqa: S108 - a folder of our own is made there
 OPTIONS = ("--skip-log-bin", "--innodb-sync-spin-loops=0")
 """Nothing replicates from these servers, and a spinning thread takes a core from the tests."""
@@ -56,10 +58,14 @@ class ServersOfRun:
         """Start the servers in parallel and put their URLs in the environment."""
         started = {
             kind: _threads.submit(
-                servers.start, kind, self.folder / kind, durable=False, options=OPTIONS
+                servers.start,
+                kind,
+                self.folder / kind,
+                durable=False,
+                options=() if kind == "oceanbase" else OPTIONS,
             )
             for kind in kinds
-            if kind in servers.KINDS
+            if kind != "sqlite"
         }
         for kind, future in started.items():
             os.environ.pop(variable(kind), None)

@@ -1,0 +1,161 @@
+"""Adapt to OceanBase, a distributed database that speaks MySQL's protocol.
+
+It differs from InnoDB in these ways:
+
+- It has its own timeouts and error numbers.
+- A locking read does not notice an uncommitted insert. See `check_no_pending_insert`.
+- LIMIT applies before SKIP LOCKED, so a locked row uses up the limit. A claim therefore lists its
+  candidates first. Background jobs only get a smaller batch, and continue in their next pass.
+- A statement that waits for a lock inside a multi-statement query spins on a core, where the
+  deadlock detector cannot see it. So pipelining is off by default.
+- A partition lives on one node, so only partitioned tables spread over a cluster.
+
+See docs/explanation/scaling.md for what has been tested.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Dialect, Table, UniqueConstraint, insert
+from sqlalchemy.dialects.mysql.base import MySQLDDLCompiler, MySQLTypeCompiler
+from sqlalchemy.orm import Session
+
+from restante.models import Model
+from restante.storage.delivery_session import get_connection
+
+MIN_VERSIONS = {"OceanBase": (4, 3, 5), "seekdb": (1, 4)}
+"""seekdb is the single-node edition. Its version 1.4 has the engine of OceanBase 4.3.5."""
+
+CONFLICT_CODES = (6001, 6002, 6005, 6235)
+"""A write conflict, a rollback by the server, a lock conflict and a serialization failure."""
+READ_ONLY_CODES = (4688,)
+"""A write to a standby."""
+DISK_FULL_CODES = (4184, 4264)
+UNAVAILABLE_CODES = (4012, 4013, 4030, 4038)
+"""A timeout, a lack of memory and a change of leader. After a COMMIT, the outcome is unknown."""
+
+PARTITIONS = 16
+PARTITION_COLUMNS = {
+    "restante_inbox": "recipient_id",
+    "restante_agent_inbox": "recipient_id",
+    "restante_event_content": "recipient_id",
+    "restante_queue_entry": "recipient_id",
+    "restante_lease_entry": "recipient_id",
+    "restante_timer_entry": "recipient_id",
+    "restante_ordering_key": "recipient_id",
+    "restante_blocked_event": "recipient_id",
+    "restante_publication_key": "recipient_id",
+    "restante_supersede_key": "recipient_id",
+    "restante_claim_record": "recipient_id",
+    "restante_archived_event": "event_id",  # The column must be part of the primary key.
+}
+"""These apply when a table is created. To partition an existing table, write a migration."""
+
+_VERSION = re.compile(r"OceanBase(?:.*?-v(\d+(?:\.\d+)*))?")
+
+
+class Release(NamedTuple):
+    """A key of `MIN_VERSIONS`, and that product's own version."""
+
+    product: str
+    version: tuple[int, ...]
+
+
+_releases: WeakKeyDictionary[Dialect, Release] = WeakKeyDictionary()
+
+
+def parse_release(version_text: str) -> Release | None:
+    """Parse a `VERSION()` such as `5.7.25-OceanBase_CE-v4.3.5.1`. Return None for other products."""
+    found = _VERSION.search(version_text)
+    if found is None:
+        return None
+    product = "seekdb" if "seekdb" in version_text.lower() else "OceanBase"
+    return Release(product, tuple(map(int, (found[1] or "0").split("."))))
+
+
+def build_session_setup(*, lock_wait_seconds: float, read_timeout_seconds: float) -> str:
+    """Return the statement that prepares a new connection.
+
+    By default, a statement or a lock wait ends after ten seconds, even in a migration.
+    """
+    return (
+        f"SET ob_trx_lock_timeout={lock_wait_seconds * 1e6:.0f}, "
+        # The server gives up just before the client would.
+        f"ob_query_timeout={read_timeout_seconds * 0.9e6:.0f}, "
+        "ob_read_consistency='STRONG', "
+        # SQLAlchemy can parse only MySQL's form of SHOW CREATE TABLE.
+        "_show_ddl_in_compat_mode=1"
+    )
+
+
+def adapt_dialect(dialect: Dialect, release: Release) -> None:
+    """Make an engine's MySQL dialect write SQL for OceanBase."""
+    _releases[dialect] = release
+    dialect.ddl_compiler = _DDLCompiler
+    dialect.type_compiler_instance = _TypeCompiler(dialect)
+
+
+def is_oceanbase(dialect: Dialect) -> bool:
+    """Return whether one of Restante's engines has connected to OceanBase."""
+    return dialect in _releases
+
+
+def check_no_pending_insert(
+    session: Session, model: type[Model], keys: Sequence[Mapping[str, Any]]
+) -> None:
+    """Fail as NOWAIT does on InnoDB if an open transaction has inserted one of these primary keys.
+
+    Only another insert notices such a row, so this tries one and undoes it. On other databases, it
+    does nothing.
+
+    Raises:
+        OperationalError: Error 1205, if there is such a row. The transaction can continue.
+    """
+    if not keys or not is_oceanbase(get_connection(session).dialect):
+        return
+    connection = session.connection()
+    connection.exec_driver_sql("SAVEPOINT restante_probe")
+    connection.exec_driver_sql("SET @restante_wait=@@ob_trx_lock_timeout, ob_trx_lock_timeout=0")
+    try:
+        connection.execute(insert(model).prefix_with("IGNORE"), keys)
+    finally:
+        if not connection.invalidated:
+            connection.exec_driver_sql("SET ob_trx_lock_timeout=@restante_wait")
+    connection.exec_driver_sql("ROLLBACK TO SAVEPOINT restante_probe")
+
+
+class _TypeCompiler(MySQLTypeCompiler):
+    """Replaces the missing `ascii` character set. `utf8mb4_bin` compares ASCII text the same way."""
+
+    def process(self, type_: Any, **options: Any) -> str:
+        return re.sub(r"\bascii(?=_bin|\b)", "utf8mb4", super().process(type_, **options))
+
+
+class _DDLCompiler(MySQLDDLCompiler):
+    """Creates the tables of events with partitions."""
+
+    def post_create_table(self, table: Table) -> str:
+        options = super().post_create_table(table)
+        # In the other mode, each node has its own range of IDs, and the notification tailer would
+        # follow only the highest. seekdb has one node, and no such option.
+        if table.name == "restante_notification" and _releases[self.dialect].product != "seekdb":
+            options += " AUTO_INCREMENT_MODE='ORDER'"
+        if column := PARTITION_COLUMNS.get(table.name):
+            options += _partition_by(column)
+        return options
+
+    def visit_unique_constraint(self, constraint: UniqueConstraint, **options: Any) -> str:
+        """Keep values unique across all partitions, with an index that has its own partitions."""
+        if constraint.table.name not in PARTITION_COLUMNS:
+            return super().visit_unique_constraint(constraint, **options)
+        name = self.preparer.format_constraint(constraint)
+        columns = ", ".join(map(self.preparer.format_column, constraint.columns))
+        return f"UNIQUE KEY {name} ({columns}) GLOBAL{_partition_by(columns)}"
+
+
+def _partition_by(columns: str) -> str:
+    return f" PARTITION BY KEY ({columns}) PARTITIONS {PARTITIONS}"
