@@ -22,6 +22,7 @@ from restante.storage.delivery_session import DeliverySession, get_connection
 from restante.storage.key_list import Key, KeyList
 from restante.storage.mysql import rendering
 from restante.storage.mysql.batch import Row, StatementResult, execute_batch
+from restante.storage.mysql.oceanbase import is_oceanbase
 from restante.storage.transaction import may_wait, retry_on_duplicate
 
 MAX_KEYS = 500
@@ -39,12 +40,13 @@ class _Sql:
 
     def __init__(self, core: AnySelect | CompoundSelect[Any] | UpdateBase) -> None:
         self._core = core
-        self._templates: dict[bool, str] = {}  # MariaDB and MySQL quote different words.
+        self._templates: dict[tuple[bool, bool], str] = {}
 
     def get_template(self, dialect: Any) -> str:
-        if dialect.is_mariadb not in self._templates:
-            self._templates[dialect.is_mariadb] = rendering.compile_template(self._core, dialect)
-        return self._templates[dialect.is_mariadb]
+        product = dialect.is_mariadb, is_oceanbase(dialect)  # Their quotes and hints differ.
+        if product not in self._templates:
+            self._templates[product] = rendering.compile_template(self._core, dialect)
+        return self._templates[product]
 
     @cached_property
     def sqlite(self) -> sqlite_statements.SqliteStatement:

@@ -25,6 +25,7 @@ from restante.models.stats import InboxHistory, Sample, TenantHistory
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
+from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
@@ -42,11 +43,12 @@ EXPIRY_COLUMNS = (
     (auth.SigningKey.revoked_at, timedelta(days=1)),
     (auth.OAuthClient.expires_at, timedelta(0)),
     (auth.UsedAssertion.expires_at, timedelta(0)),
-    (auth.RevokedToken.expires_at, timedelta(0)),
+    # Without these rows, a database node with a slower clock would accept them again.
+    (auth.RevokedToken.expires_at, CLOCK_TOLERANCE),
+    (members.UsedChallenge.expires_at, CLOCK_TOLERANCE),
     (auth.ServerKey.verifies_until, timedelta(0)),
     (SubscribeTicket.expires_at, timedelta(0)),
     (members.OidcTransaction.expires_at, timedelta(0)),
-    (members.UsedChallenge.expires_at, timedelta(0)),
     # For one day, a form from an expired session is saved for the member's next sign-in.
     (members.MemberSession.expires_at, timedelta(days=1)),
     (members.FormDraft.expires_at, timedelta(0)),

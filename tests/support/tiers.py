@@ -90,8 +90,13 @@ def is_left_out(path: Path, config: pytest.Config) -> bool:
 
 
 def can_run(test: pytest.Item) -> bool:
-    """Return False for the combination of SQLite with a parameter that is marked `servers_only`."""
-    return not (_find_database(test) == "sqlite" and test.get_closest_marker("servers_only"))
+    """Return False if the markers of a test or of its parameters rule out its database."""
+    database = _find_database(test)
+    if database == "oceanbase":
+        return not test.get_closest_marker("innodb_only")
+    if test.get_closest_marker("oceanbase_only"):
+        return False
+    return not (database == "sqlite" and test.get_closest_marker("servers_only"))
 
 
 def choose_tier(test: pytest.Item, fast_server: str | None) -> str:

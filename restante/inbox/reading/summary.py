@@ -37,6 +37,8 @@ from restante.models.types import Number
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
+from restante.storage.delivery_session import get_connection
+from restante.storage.mysql.oceanbase import is_oceanbase
 from restante.storage.numbering import load_numbering
 from restante.storage.statements import CompiledStatement
 
@@ -204,9 +206,12 @@ def refresh_summaries(
     for i, (query, project) in enumerate(counted):
         values[f"recipient_{i}"], values[f"project_{i}"] = query.recipient_id, project.id
         values[f"cap_{i}"] = query.cap
+    statement = _summary_statement(
+        len(counted), has_partitions=is_oceanbase(get_connection(session).dialect)
+    )
     locked_ids = set()
     while True:
-        rows = _summary_statement(len(counted)).rows(session, values)
+        rows = statement.rows(session, values)
         if len(rows) < len(queries):
             raise NotFound
         states = [_split_row(row) for row in rows]
@@ -326,9 +331,13 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
 
 
 @lru_cache(maxsize=128)
-def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]:
+def _summary_statement(
+    count_columns: int, *, has_partitions: bool
+) -> CompiledStatement[tuple[Any, ...]]:
     """Return the summary query with this many counts. Each count is for one inbox and project."""
     leases = select(func.count()).where(LeaseEntry.recipient_id == Inbox.recipient_id)
+    if has_partitions:  # Only constants tell the planner which partitions to read.
+        leases = leases.where(LeaseEntry.recipient_id.in_(bindparam("recipients", expanding=True)))
     is_counting = Inbox.recipient_id.in_(bindparam("counting", expanding=True))
     counts = (
         select(func.count()).select_from(

@@ -33,7 +33,9 @@ from restante.models.accounts import Project
 from restante.models.inbox import BlockedEvent, Inbox, InboxEvent, OrderingKey, QueueEntry
 from restante.models.types import AnySelect, not_null
 from restante.storage.application import JoinedTransaction
+from restante.storage.delivery_session import get_connection
 from restante.storage.key_list import build_key_table, has_listed_key, select_by_keys
+from restante.storage.mysql.oceanbase import is_oceanbase
 from restante.storage.numbering import Numbering
 from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.transaction import InboxLocked, holds_permit
@@ -241,7 +243,10 @@ def advance_keys(
 def _take_successors(session: Session, keys: Sequence[LockedKey]) -> list[NewHead]:
     """Make the first blocked event of each key its head, if it has one."""
     keys_by_id = {key.id: key for key in keys}
-    first = _FIRST_BLOCKED.rows_for_keys(session, list(keys_by_id))
+    if is_oceanbase(get_connection(session).dialect):  # For several keys, it scans the inbox.
+        first = [row for id_ in keys_by_id for row in _FIRST_BLOCKED.rows_for_keys(session, [id_])]
+    else:
+        first = _FIRST_BLOCKED.rows_for_keys(session, list(keys_by_id))
     _DELETE_BLOCKED.defer(session, [(*key_id(row), row.ordering_sequence) for row in first])
     return [_make_head(keys_by_id[key_id(row)], row) for row in first]
 

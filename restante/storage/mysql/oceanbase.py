@@ -16,12 +16,15 @@ See docs/explanation/scaling.md for what has been tested.
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import Dialect, Table, UniqueConstraint, insert
-from sqlalchemy.dialects.mysql.base import MySQLDDLCompiler, MySQLTypeCompiler
+from sqlalchemy.dialects.mysql.base import MySQLDDLCompiler, MySQLDialect, MySQLTypeCompiler
+from sqlalchemy.dialects.mysql.mysqldb import MySQLCompiler_mysqldb
+from sqlalchemy.exc import SAWarning
 from sqlalchemy.orm import Session
 
 from restante.models import Model
@@ -55,6 +58,8 @@ PARTITION_COLUMNS = {
 }
 """These apply when a table is created. To partition an existing table, write a migration."""
 
+_JOIN = re.compile(r"JOIN (\w+)(?: AS (\w+))?")
+_LOOKUP_HINTS = ("USE_NL", "NO_USE_NL_MATERIALIZATION", "USE_DAS")
 _VERSION = re.compile(r"OceanBase(?:.*?-v(\d+(?:\.\d+)*))?")
 
 
@@ -86,22 +91,29 @@ def build_session_setup(*, lock_wait_seconds: float, read_timeout_seconds: float
         f"SET ob_trx_lock_timeout={lock_wait_seconds * 1e6:.0f}, "
         # The server gives up just before the client would.
         f"ob_query_timeout={read_timeout_seconds * 0.9e6:.0f}, "
-        "ob_read_consistency='STRONG', "
-        # SQLAlchemy can parse only MySQL's form of SHOW CREATE TABLE.
-        "_show_ddl_in_compat_mode=1"
+        "ob_read_consistency='STRONG'"
     )
 
 
 def adapt_dialect(dialect: Dialect, release: Release) -> None:
     """Make an engine's MySQL dialect write SQL for OceanBase."""
     _releases[dialect] = release
+    dialect.statement_compiler = StatementCompiler
     dialect.ddl_compiler = _DDLCompiler
     dialect.type_compiler_instance = _TypeCompiler(dialect)
+    # SQLAlchemy cannot parse the indexes in SHOW CREATE TABLE. Restante reads only the columns.
+    warnings.filterwarnings("ignore", "Unknown schema content", SAWarning)
 
 
 def is_oceanbase(dialect: Dialect) -> bool:
-    """Return whether one of Restante's engines has connected to OceanBase."""
-    return dialect in _releases
+    """Return whether a connected engine's server is OceanBase.
+
+    An application's own engine knows only that the server claims to be MySQL 5. No other supported
+    server does that.
+    """
+    if not isinstance(dialect, MySQLDialect) or dialect.is_mariadb:
+        return False
+    return dialect in _releases or (dialect.server_version_info or ())[:1] == (5,)
 
 
 def check_no_pending_insert(
@@ -126,6 +138,21 @@ def check_no_pending_insert(
         if not connection.invalidated:
             connection.exec_driver_sql("SET ob_trx_lock_timeout=@restante_wait")
     connection.exec_driver_sql("ROLLBACK TO SAVEPOINT restante_probe")
+
+
+class StatementCompiler(MySQLCompiler_mysqldb):
+    """Makes a join look up each row of a partitioned table by its key.
+
+    Even with FORCE INDEX, OceanBase would scan all partitions for a hash join while its statistics
+    say that the table is small.
+    """
+
+    def visit_select(self, *arguments: Any, **options: Any) -> str:
+        """Return a query's SQL with hints for its joins."""
+        sql: str = super().visit_select(*arguments, **options)  # type: ignore[no-untyped-call]
+        names = [alias or name for name, alias in _JOIN.findall(sql) if name in PARTITION_COLUMNS]
+        hints = " ".join(f"{hint}({name})" for name in names for hint in _LOOKUP_HINTS)
+        return re.sub(r"^SELECT", f"SELECT /*+ {hints} */", sql) if hints else sql
 
 
 class _TypeCompiler(MySQLTypeCompiler):

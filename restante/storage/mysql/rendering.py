@@ -13,6 +13,7 @@ from typing import Any
 from sqlalchemy import ClauseElement, Dialect
 
 from restante.storage.key_list import Key, KeyList
+from restante.storage.mysql import oceanbase
 from restante.storage.mysql.batch import MAX_QUERY_BYTES, Row, split_by_size
 
 MIN_SAVED_BYTES = 16_000
@@ -27,7 +28,11 @@ _PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
 
 def compile_template(core: ClauseElement, dialect: Dialect) -> str:
     """Return a statement's SQL, with `%(name)s` in place of each parameter."""
-    compiled: Any = core.compile(dialect=dialect)
+    compiled: Any
+    if oceanbase.is_oceanbase(dialect):  # The dialect of an application's engine is not adapted.
+        compiled = oceanbase.StatementCompiler(dialect, core)
+    else:
+        compiled = core.compile(dialect=dialect)
     text: str = compiled.string
     for name, bind in compiled.binds.items():
         if bind.expanding:

@@ -8,10 +8,11 @@ The test locks the row that holds the schema's revision, which no request locks,
 
 from __future__ import annotations
 
+from pymysql.constants import ER
 from sqlalchemy import Connection, text
 from sqlalchemy.exc import DBAPIError
 
-from restante.storage.failures import Refusal, classify
+from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.migrate import VERSION_TABLE, revision_through
 
 _CLAUSES_WITHOUT_WAIT = ("FOR UPDATE SKIP LOCKED", "FOR UPDATE NOWAIT")
@@ -43,7 +44,8 @@ def find_lock_defect(holder: Connection, rival: Connection) -> str | None:
                         return f"two connections locked the same row, with {first} and {second}"
             holder.rollback()
     except DBAPIError as error:
-        if classify(error) is not None:
+        # TiDB reports a lock that it cannot plan as an unknown error.
+        if classify(error) is not None and error_code(error) != ER.UNKNOWN_ERROR:
             raise
         return f"a locking read failed with {error.orig}"
     return None

@@ -28,6 +28,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.migrate import VERSION_TABLE
+from restante.storage.mysql.oceanbase import PARTITION_COLUMNS
 from restante_server.app_root import MIGRATIONS
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.migrate import upgrade
@@ -35,7 +36,9 @@ from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.logins import log_in_new_agent
 from tests.blueprints.console.support.questions import ask, find_inbox, reply
 from tests.end_to_end.browser.pages import pages_of
+from tests.support.databases.servers import start
 from tests.support.factories import AgentInbox, Event, make_tenant
+from tests.support.serving import RestanteCommand
 from tests.support.world import World, open_world
 
 pytestmark = pytest.mark.slow
@@ -98,10 +101,7 @@ def complete_events(world: World) -> set[bytes]:
     return completed
 
 
-def test_upgrade_keeps_all_rows_and_the_events_complete(
-    empty_database_url: str, tmp_path: Path
-) -> None:
-    engine = make_engine(empty_database_url)
+def fill_first_schema(engine: Engine) -> None:
     upgrade(engine, MIGRATIONS, "0001")
     assert set(inspect(engine).get_table_names()) == {*ROWS, VERSION_TABLE}
     with engine.begin() as connection:
@@ -114,6 +114,32 @@ def test_upgrade_keeps_all_rows_and_the_events_complete(
             connection.execute(old_table.delete())
             connection.execute(old_table.insert(), rows)
     engine.dispose()
+
+
+@pytest.mark.oceanbase_only
+@pytest.mark.timeout(600)
+def test_copy_from_mysql_keeps_all_rows(empty_database_url: str, tmp_path: Path) -> None:
+    server = start("mysql", tmp_path / "mysql", durable=False)
+    try:
+        source_url = server.create_database("restante")
+        source, target = make_engine(source_url), make_engine(empty_database_url)
+        fill_first_schema(source)
+        for engine in (source, target):
+            upgrade(engine, MIGRATIONS)
+            engine.dispose()
+        server.execute("DELETE FROM restante.restante_node")
+        command = RestanteCommand(source_url, settings={"RESTANTE_INSTANCE": str(tmp_path)})
+        copied = command.json("db", "copy", "--to", empty_database_url)["tables"]  # It verifies.
+    finally:
+        server.kill()
+    assert all(copied[name] == len(ROWS[name]) for name in PARTITION_COLUMNS)
+
+
+def test_upgrade_keeps_all_rows_and_the_events_complete(
+    empty_database_url: str, tmp_path: Path
+) -> None:
+    engine = make_engine(empty_database_url)
+    fill_first_schema(engine)
     before = read_kept_values(engine, str)
 
     upgrade(engine, MIGRATIONS)

@@ -66,7 +66,7 @@ def test_unknown_revision_is_rejected_instead_of_compared(engine: Engine, revisi
 def test_test_servers_pass_the_startup_checks(engine: Engine, backend: str) -> None:
     server = check_server(engine)
     server.require_supported()
-    assert server.product.lower() == backend
+    assert server.product.lower() == ("seekdb" if backend == "oceanbase" else backend)
     assert server.name.startswith(server.product)
 
 

@@ -46,6 +46,7 @@ def test_migrated_tables_match_the_metadata(
     assert not differing
 
 
+@pytest.mark.innodb_only(reason="Alembic cannot parse the indexes of OceanBase")
 def test_alembic_finds_nothing_to_add(migrated: Engine) -> None:
     """This also finds a table that only the migrations have."""
     with migration_context(migrated, MIGRATIONS):

@@ -25,7 +25,12 @@ from tests.support.databases.servers import start
 from tests.support.factories import Tenant, make_tenant, pass_time
 from tests.support.groups import publish_request, run_group
 
-pytestmark = [pytest.mark.slow, pytest.mark.servers_only, pytest.mark.one_server("mariadb")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.servers_only,
+    pytest.mark.one_server("mariadb"),
+    pytest.mark.innodb_only(reason="tests a setting of InnoDB"),
+]
 REQUEST_HASH = b"h" * 32
 
 

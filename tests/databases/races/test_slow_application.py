@@ -198,11 +198,12 @@ def test_worker_advances_while_publishers_always_hold_the_key(inbox: AgentInbox)
 
 
 def test_publish_that_times_out_halfway_leaves_nothing_to_commit(
-    application: Session, inbox: AgentInbox
+    application: Session, inbox: AgentInbox, backend: str
 ) -> None:
     inbox.publish(ordering_key="k")
     holder = Player(inbox.database, acking(inbox, inbox.take_one()), holding=True)
-    application.execute(text("SET innodb_lock_wait_timeout = 1"))
+    variable = "ob_trx_lock_timeout" if backend == "oceanbase" else "innodb_lock_wait_timeout"
+    application.execute(text(f"SET {variable} = 1"))
     with pytest.raises(OperationalError, match="1205"):
         publish_in(application, inbox, ordering_key="k", idempotency_key="i")
     application.commit()
@@ -231,13 +232,20 @@ def test_job_serves_other_inboxes_while_it_waits_for_a_locked_one(
 
 
 def test_superseding_cancels_a_question_that_is_newer_than_the_snapshot(
-    application: Session, inbox: AgentInbox
+    application: Session, inbox: AgentInbox, backend: str
 ) -> None:
     inbox.publish(supersedes_key="s")
     expert = inbox.tenant.agent()
     application.execute(text("SELECT COUNT(*) FROM restante_agent_inbox"))
     question_id = inbox.run(asking(inbox, inbox.take_one(), expert, ordering_key="k"))
     successor = expert.publish(ordering_key="k")
+    if (backend, application.connection().get_isolation_level()) == (
+        "oceanbase",
+        "REPEATABLE READ",
+    ):
+        with pytest.raises(OperationalError, match="6235"):  # The application must start again.
+            publish_in(application, inbox, supersedes_key="s")
+        application.rollback()
     publish_in(application, inbox, supersedes_key="s")
     application.commit()
     assert expert.state(question_id) is State.CANCELLED

@@ -95,6 +95,7 @@ def test_row_of_a_long_transaction_is_found_at_its_commit(
     tailer, pruner = Tailer(clock=clock), NotificationPruner(clock=clock)
     put(database, 1)
     read(database, tailer)
+    pruned = 0
     with database.engine.begin() as application:
         row = {"notification_id": 2, "recipient_id": ME, "project_id": P, "head": 2}
         application.execute(insert(Notification), row)
@@ -103,10 +104,11 @@ def test_row_of_a_long_transaction_is_found_at_its_commit(
         for _ in range(2):
             clock.now += 3600
             assert read(database, tailer) == []
-            assert database.run(pruner.run) == 0
+            pruned += database.run(pruner.run)
+        assert pruned == (2 if database.kind == "oceanbase" else 0)  # Its DELETE does not wait.
     clock.now += GAP_TIMEOUT_SECONDS + 1
     assert read(database, tailer) == [2]
-    assert database.run(pruner.run) == 3
+    assert pruned + database.run(pruner.run) == 3
     clock.now += GAP_TIMEOUT_SECONDS + 1
     read(database, tailer)
     assert not tailer._gaps

@@ -31,6 +31,7 @@ class DatabaseProxy:
         on_several_statements: What happens to a multi-statement query.
         greeting: If set, a new connection gets these bytes and is closed.
         errors: Packets that answer the commands that contain their key, in place of the server.
+        replacements: Text to replace in each command, before the server gets it.
         hides_tls: Whether the server's offer of TLS is removed from its greeting.
         received: Everything that clients have sent.
     """
@@ -39,6 +40,7 @@ class DatabaseProxy:
     on_several_statements: Reaction = "forward"
     greeting: bytes | None = None
     errors: dict[bytes, bytes] = field(default_factory=dict)
+    replacements: dict[bytes, bytes] = field(default_factory=dict)
     hides_tls: bool = False
     received: bytearray = field(default_factory=bytearray)
     sockets: list[socket.socket] = field(default_factory=list)
@@ -106,7 +108,10 @@ def _forward_commands(proxy: DatabaseProxy, client: socket.socket, server: socke
         elif reaction == "drop":
             server.sendall(len(first).to_bytes(4, "little") + first)
         else:
-            server.sendall(packet)
+            command = packet[4:]
+            for old, new in proxy.replacements.items():
+                command = command.replace(old, new)
+            server.sendall(len(command).to_bytes(3, "little") + packet[3:4] + command)
 
 
 def _receive_packets(client: socket.socket) -> list[bytes]:

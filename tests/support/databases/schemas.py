@@ -61,9 +61,10 @@ def parts(engine: Engine, table: str) -> list[str]:
             ddl = ddl.replace(f'"{table}"', table)  # Renaming a table quotes its name.
         else:
             ddl = connection.exec_driver_sql(f"SHOW CREATE TABLE `{table}`").one()[1]
-    ddl = re.sub(r" AUTO_INCREMENT=\d+", "", ddl)
+            ddl = ddl.replace(f"`{engine.url.database}`.", "")  # OceanBase names the database.
+    ddl = re.sub(r" AUTO_INCREMENT ?= ?\d+", "", ddl)
     ddl = ddl.replace("_ascii'", "_utf8mb4'")  # ALTER TABLE respells the literals of a CHECK.
-    return sorted(line.strip().rstrip(",") for line in ddl.splitlines() if line.strip())
+    return sorted(line.strip().rstrip(", ") for line in ddl.splitlines() if line.strip())
 
 
 def _split_definitions(statement: str) -> str:
