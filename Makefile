@@ -32,7 +32,7 @@ test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon
 test-integration: test-tools ## Run the other tests of CI, with MySQL, MariaDB, a browser and both SDKs
 	@exec $(BIN)/python -m pytest --tier integration $(PYTEST_ARGS)
 
-# The tests on older versions of MySQL may take 1,800 seconds each.
+# The tests on older versions of MySQL and on OceanBase may take 1,800 seconds each.
 .PHONY: test-all
 test-all: venv ## Run every test, also those that opt out of CI, and report branch coverage (options: PYTEST_ARGS=--all-databases)
 	@$(BIN)/python -m tests.fetch_tools --all
@@ -119,7 +119,7 @@ acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL
 	@exec $(BIN)/python -m pytest --full tests/end_to_end/browser
 
 .PHONY: chaos
-chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster SECONDS=60 SEED=7 BROKEN=no_fence)
+chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster/oceanbase SECONDS=60 SEED=7 BROKEN=no_fence)
 	@exec $(BIN)/python -m tests.simulations.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
@@ -133,7 +133,7 @@ stress: venv ## Run random concurrent writes and check the guarantees (options: 
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: model
-model: venv ## Compare random sequences of operations with a reference model (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
+model: venv ## Compare random sequences of operations with a reference model (options: BACKEND=sqlite/mariadb/mysql/oceanbase SECONDS=60 SEED=7)
 	@exec $(BIN)/python -m tests.simulations.model.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED))
 

@@ -1,6 +1,7 @@
 """Measure the inputs of the capacity model in bench/scale.py.
 
-This prints the CPU cost of an empty claim, the storage per event, and the throughput of 16 clients.
+This prints the CPU cost of an empty claim and of reading a notification, the storage per event, and
+the throughput of 16 clients. Each event has its own idempotency key, ordering key and result.
 The clients first use an inbox each, and then share one inbox, which serializes their publishes.
 """
 
@@ -8,15 +9,30 @@ from __future__ import annotations
 
 import argparse
 import tempfile
+import time
 from contextlib import ExitStack, closing
 from pathlib import Path
+
+from sqlalchemy import delete, insert
 
 from bench.harness.clients import HTTPClient, complete_events
 from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
 from bench.report import format_ms
-from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent
+from restante.ids import new_ids
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventContent,
+    InboxEvent,
+    OrderingKey,
+    PublicationKey,
+)
+from restante.models.notifications import Notification
+from restante.notifications.hub import Deduplicator, Hub
+from restante.storage.engine import make_engine
+from restante.storage.transaction import Database
+from restante_server.jobs.notifications import NotificationPollJob
 from tests.support.databases.group import start_group
 from tests.support.databases.servers import DatabaseServer, start
 from tests.support.serving import RestanteCommand
@@ -24,6 +40,7 @@ from tests.support.serving import RestanteCommand
 ARCHIVE = ArchivedEvent.__tablename__
 EMPTY_CLAIMS = 500
 STORAGE_EVENTS = 20_000
+NOTIFICATIONS = 100_000
 
 
 def main() -> None:
@@ -45,6 +62,7 @@ def main() -> None:
         server = _start_database(args.kind, folder / args.kind, args.server_option, stack)
         app = stack.enter_context(closing(RestanteServer(server, folder)))
         _print_empty_claim_cost(server, app)
+        _print_notification_cost(server, app)
         _print_storage(server, app)
         print(f"{'':42}{'events/s':>10}{'p99':>12}   CPU µs per event: database, web")
         for batch in map(int, filter(None, args.batches.split(","))):
@@ -68,7 +86,7 @@ def _start_database(
 def _print_throughput(app: RestanteServer, inboxes: int, batch: int, seconds: float) -> None:
     load, agents = MachineLoad(), app.create_agents(inboxes)
     trial = run_trial(
-        lambda index: HTTPClient(app.port, agents[index % inboxes]),
+        lambda index: HTTPClient(app.port, agents[index % inboxes], ordered=True),
         batch=batch,
         seconds=seconds,
         server_pids=app.server_pids(),
@@ -93,17 +111,31 @@ def _print_empty_claim_cost(server: DatabaseServer, app: RestanteServer) -> None
     print(f"  CPU µs per empty claim: database {database_us:,.0f}, web {web_us:,.0f}")
 
 
+def _print_notification_cost(server: DatabaseServer, app: RestanteServer) -> None:
+    """Print what one process spends on a notification for an inbox that it does not serve."""
+    database = Database(make_engine(app.url))
+    job = NotificationPollJob(database, Hub(), Deduplicator())
+    job.run_once()
+    rows = [{"recipient_id": id_, "project_id": id_, "head": 1} for id_ in new_ids(NOTIFICATIONS)]
+    database.run(lambda session: session.execute(insert(Notification), rows))
+    database_before, web_before = cpu_seconds(server.pid), time.process_time()
+    read = sum(iter(lambda: job.run_once()["read"], 0))
+    database_us = 1e6 * (cpu_seconds(server.pid) - database_before) / read
+    web_us = 1e6 * (time.process_time() - web_before) / read
+    database.run(lambda session: session.execute(delete(Notification)))
+    database.engine.dispose()
+    print(f"  CPU µs per notification and process: database {database_us:.1f}, web {web_us:.1f}")
+
+
 def _print_storage(server: DatabaseServer, app: RestanteServer) -> None:
     """Print the bytes that an event with a 300-byte payload takes in tables and in the binary log."""
-    tables, settings = (
-        (InboxEvent.__tablename__, EventContent.__tablename__),
-        dict(app.served.settings),
-    )
+    models = (InboxEvent, EventContent, PublicationKey, OrderingKey)
+    tables, settings = [model.__tablename__ for model in models], dict(app.served.settings)
 
     def maintain() -> None:
         RestanteCommand(app.url, settings=settings).run("maintain", "--once", timeout_seconds=300)
 
-    with closing(HTTPClient(app.port, *app.create_agents(1))) as client:
+    with closing(HTTPClient(app.port, *app.create_agents(1), ordered=True)) as client:
         # Only the second pass counts, because by then InnoDB reuses the space of settled events.
         for _ in range(2):
             tables_before, log_before = _table_bytes(server, *tables), _log_bytes(server)

@@ -1,6 +1,6 @@
 """Estimate the machines that a workload needs, and find its first limit.
 
-This is arithmetic on assumed costs, plus two small simulations with a fixed seed. It starts no
+This is arithmetic on assumed costs, plus a small simulation with a fixed seed. It starts no
 servers. docs/explanation/scaling.md explains the model.
 """
 
@@ -17,6 +17,8 @@ DAY_SECONDS = 86_400
 SEED = 20
 MAX_INBOX_UTILIZATION = 0.8
 """Above this, publishers to one inbox wait noticeably for each other."""
+MAX_NOTIFICATION_SHARE = 0.5
+"""The share of its planned CPU time that a web process may spend on reading notifications."""
 
 
 @dataclass(frozen=True)
@@ -27,7 +29,6 @@ class Load:
         peak: The peak event rate as a multiple of the daily mean.
         unsettled_hours: How long an event keeps its payload before it is settled.
         log_days: The retention of binary logs.
-        skew: The Zipf exponent of the tenant sizes.
 
     """
 
@@ -39,8 +40,6 @@ class Load:
     retention_days: float = 30.0
     unsettled_hours: float = 1.0
     log_days: float = 2.0
-    tenants: int = 10_000
-    skew: float = 0.8
 
     @property
     def peak_rate(self) -> float:
@@ -60,11 +59,20 @@ class Machines:
 class Costs:
     """Round figures for slow cores: CPU microseconds, bytes and events per second.
 
-    They assume one publish request per event, and claims and acks in batches of ten.
+    They come from `bench.one_inbox` on MySQL and a 2 GHz Xeon. Each event has its own publish
+    request, idempotency key, ordering key and result. Claims and acks come in batches of ten.
+
+    Attributes:
+        notifications_per_event: A request writes one for each inbox, so batches lower this.
+        notification_web_us: What every web process spends on each notification of its installation.
+        notification_database_us: What the database spends on sending it to one process.
     """
 
     database_us: float = 2_000.0
     web_us: float = 4_000.0
+    notifications_per_event: float = 1.0
+    notification_web_us: float = 20.0
+    notification_database_us: float = 1.0
     empty_database_us: float = 2_500.0
     empty_web_us: float = 4_000.0
     inbox_rate: float = 350.0
@@ -83,7 +91,9 @@ class Plan:
     """The resources that a workload needs."""
 
     peak_rate: float
+    installations: int
     web_cores: float
+    notification_cores: float
     web_nodes: int
     stream_memory_gib: float
     groups_by_writer: float
@@ -94,8 +104,8 @@ class Plan:
 
     @property
     def groups(self) -> int:
-        """The number of replication groups. Each has three members and one writer."""
-        return math.ceil(max(self.groups_by_writer, self.groups_by_disk))
+        """The number of database servers that accept writes. Each also needs two replicas."""
+        return math.ceil(max(self.groups_by_writer, self.groups_by_disk, self.installations))
 
 
 def plan(load: Load, costs: Costs, machines: Machines) -> Plan:
@@ -104,7 +114,11 @@ def plan(load: Load, costs: Costs, machines: Machines) -> Plan:
     web = load.peak_rate * costs.web_us + polls * costs.empty_web_us
     database = load.peak_rate * costs.database_us + polls * costs.empty_database_us
     usable = machines.cores * machines.full
-    processes = max(web / 1e6 / machines.full, load.streams / costs.streams_per_process)
+    installations = max(1, math.ceil(load.peak_rate / _max_installation_rate(costs, machines)))
+    notification_rate = load.peak_rate * costs.notifications_per_event / installations
+    reading = notification_rate * costs.notification_web_us / 1e6  # In cores, for each process.
+    processes = max(web / 1e6 / (machines.full - reading), load.streams / costs.streams_per_process)
+    database += processes * notification_rate * costs.notification_database_us
     payload_byte_days = load.unsettled_hours / 24 * load.payload_bytes
     byte_days = load.retention_days * costs.live_bytes + payload_byte_days
     live_tb = load.events_a_day * byte_days / 1e12
@@ -113,7 +127,9 @@ def plan(load: Load, costs: Costs, machines: Machines) -> Plan:
     disk_tb = live_tb + load.log_days * logged_tb
     return Plan(
         peak_rate=load.peak_rate,
-        web_cores=web / 1e6,
+        installations=installations,
+        web_cores=web / 1e6 + processes * reading,
+        notification_cores=processes * reading,
         web_nodes=math.ceil(processes / machines.cores),
         stream_memory_gib=load.streams * costs.stream_kib / 2**20,
         groups_by_writer=database / 1e6 / usable,
@@ -124,13 +140,21 @@ def plan(load: Load, costs: Costs, machines: Machines) -> Plan:
     )
 
 
+def _max_installation_rate(costs: Costs, machines: Machines) -> float:
+    """Return the events per second at which notifications use up their share of each process."""
+    per_event_us = costs.notifications_per_event * costs.notification_web_us
+    budget_us = MAX_NOTIFICATION_SHARE * machines.full * 1e6
+    return budget_us / per_event_us if per_event_us else math.inf
+
+
 def limits(load: Load, costs: Costs, machines: Machines) -> list[tuple[str, float]]:
     """Return the limits that more machines cannot raise, as (name, events per day), lowest first."""
     group = machines.cores * machines.full * 1e6 / costs.database_us
     rates = [
         ("One inbox, batches of 1", costs.inbox_rate * MAX_INBOX_UTILIZATION),
         ("One inbox, batches of 100", costs.batched_inbox_rate * MAX_INBOX_UTILIZATION),
-        ("One tenant (one primary)", group),
+        ("One MySQL primary", group),
+        ("One installation, any database", _max_installation_rate(costs, machines)),
     ]
     return [
         (name, rate * DAY_SECONDS / load.peak) for name, rate in sorted(rates, key=itemgetter(1))
@@ -148,43 +172,15 @@ def p99_wait_ms(rate: float, utilization: float, *, calls: int = 50_000) -> floa
     return 1000 * sorted(waits)[int(0.99 * calls)]
 
 
-def tenant_shares(load: Load) -> list[float]:
-    """Return each tenant's fraction of the load, largest first."""
-    sizes = [1 / rank**load.skew for rank in range(1, load.tenants + 1)]
-    total = sum(sizes)
-    return [size / total for size in sizes]
-
-
-def imbalance(sizes: Sequence[float], groups: int, *, by_size: bool, months: int = 0) -> float:
-    """Place tenants on groups, and return the busiest group's load relative to the mean.
-
-    Args:
-        sizes: The load of each tenant, largest first.
-        groups: The number of replication groups.
-        by_size: Put each tenant on the least loaded group. Otherwise pick at random, like a hash.
-        months: After placement, change each tenant's load by up to 20% this many times.
-
-    """
-    rng = random.Random(SEED)
-    loads, placement = [0.0] * groups, []
-    for size in sizes:
-        placement.append(loads.index(min(loads)) if by_size else rng.randrange(groups))
-        loads[placement[-1]] += size
-    for _ in range(months):
-        sizes = [size * rng.uniform(0.8, 1.2) for size in sizes]
-    loads = [0.0] * groups
-    for size, group in zip(sizes, placement, strict=True):
-        loads[group] += size
-    return max(loads) * groups / sum(sizes)
-
-
 def format_report(load: Load, costs: Costs, machines: Machines) -> Iterator[str]:
     needed = plan(load, costs, machines)
     yield f"{load.agents:,} agents, {load.streams:,} streams, {load.events_a_day:,.0f} events/day"
     yield _row("Peak rate", f"{needed.peak_rate:,.0f}", "events/s")
+    yield _row("Installations, at least", f"{needed.installations}")
     yield _row("Web servers", f"{needed.web_nodes}", f"({needed.web_cores:,.0f} busy cores)")
+    yield _row("  reading notifications", f"{needed.notification_cores:,.0f}", "of these cores")
     yield _row("Memory for streams", f"{needed.stream_memory_gib:.1f}", "GiB")
-    yield _row("Database clusters", f"{needed.groups}", "(3 servers each)")
+    yield _row("Database writers", f"{needed.groups}", "(plus 2 replicas each)")
     yield _row("  needed for CPU", f"{needed.groups_by_writer:.1f}", f"({machines.cores} cores)")
     yield _row("  needed for disk", f"{needed.groups_by_disk:.1f}", f"({machines.disk_tb:g} TB)")
     yield _row("Inbox storage", f"{needed.live_tb:.1f}", f"TB for {load.retention_days:g} days")
@@ -198,15 +194,6 @@ def format_report(load: Load, costs: Costs, machines: Machines) -> Iterator[str]
     yield f"\nPublish delay (p99) for an inbox that can handle {costs.inbox_rate:g} requests/s"
     for busy in (0.5, 0.8, 0.9, 0.95):
         yield _row(f"At {busy:.0%} load", f"{p99_wait_ms(costs.inbox_rate, busy):,.0f}", "ms")
-    sizes = tenant_shares(load)
-    yield f"\nLoad relative to the average cluster, with {load.tenants:,} tenants"
-    yield _row("Largest tenant alone", f"{sizes[0] * needed.groups:.2f}")
-    for name, by_size, months in (
-        ("Busiest cluster, placed by hash", False, 0),
-        ("Busiest cluster, placed by load", True, 0),
-        ("The same, one year later", True, 12),
-    ):
-        yield _row(name, f"{imbalance(sizes, needed.groups, by_size=by_size, months=months):.2f}")
 
 
 def _row(name: str, value: str, unit: str = "") -> str:

@@ -19,7 +19,7 @@ from restante.models.base import TABLE_PREFIX
 from restante.models.types import ConvertedText
 from restante.storage import migrate
 from restante.storage.diagnostics import check_connection, check_server
-from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
+from restante.storage.upgrade import JOURNAL_TABLE, VERSION_TABLE, Journal, exclusive_transaction
 
 MIGRATIONS = Path(context.script.dir)
 # The SDK creates its outbox tables in the application's database, which may be this one.
@@ -79,7 +79,7 @@ def run(connection: sa.Connection) -> None:
     context.configure(
         connection=connection,
         target_metadata=metadata,
-        version_table=migrate.VERSION_TABLE,
+        version_table=VERSION_TABLE,
         include_name=include_name,
         compare_type=compare_type,
         render_item=render_item,

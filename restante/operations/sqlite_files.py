@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 
 from restante.errors import RestanteError
 from restante.operations.instance_dir import make_database_file
-from restante.storage.migrate import VERSION_TABLE
+from restante.storage.upgrade import VERSION_TABLE
 
 _DAMAGE_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _DAMAGED = "{} is damaged or incomplete, or is not a SQLite database. Restore an intact backup."

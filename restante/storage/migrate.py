@@ -15,9 +15,7 @@ from sqlalchemy import Connection, Engine, column, inspect, select, table
 
 from restante.errors import RestanteError
 from restante.models import metadata
-from restante.storage.upgrade import JOURNAL_TABLE, find_lock_holder
-
-VERSION_TABLE = "restante_alembic_version"
+from restante.storage.upgrade import JOURNAL_TABLE, VERSION_TABLE, is_upgrade_running
 
 TABLE_NAMES = frozenset({*metadata.tables, VERSION_TABLE, JOURNAL_TABLE})
 """Every table that this release creates. Other tables may belong to another application."""
@@ -44,7 +42,7 @@ def check(engine: Engine, migrations: Path) -> None:
     if found == wanted or is_newer:
         return
     with engine.connect() as connection:
-        if find_lock_holder(connection) is not None:
+        if is_upgrade_running(connection):
             raise SchemaError("`restante db upgrade` is still running. Wait until it has finished.")
         if inspect(connection).has_table(JOURNAL_TABLE):
             raise SchemaError(

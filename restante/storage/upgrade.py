@@ -1,7 +1,7 @@
 """Make schema upgrades exclusive and resumable. `migrations/env.py` applies this to every migration.
 
-SQLite runs a whole upgrade in one write transaction, which gives it both properties. MySQL and
-MariaDB commit each DDL statement separately, so they need a named lock and a journal.
+SQLite runs a whole upgrade in one write transaction, which gives it both properties. The other
+databases commit each DDL statement separately, so they need a lock and a journal.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from sqlalchemy import (
     Connection,
     Engine,
     MetaData,
+    String,
     Table,
     event,
     inspect,
@@ -28,11 +29,14 @@ from sqlalchemy import (
     text,
 )
 from sqlalchemy.exc import DBAPIError, OperationalError
+from sqlalchemy.schema import CreateTable
 
 from restante.models.base import TABLE_OPTIONS
 from restante.models.types import Hash
 from restante.storage.failures import error_code
+from restante.storage.mysql.oceanbase import is_oceanbase, try_lock_upgrades
 
+VERSION_TABLE = "restante_alembic_version"
 JOURNAL_TABLE = "restante_alembic_journal"
 
 log = logging.getLogger("restante.upgrade")
@@ -40,6 +44,7 @@ log = logging.getLogger("restante.upgrade")
 # Named locks are global to the server, so the name includes the database. The limit is 64 characters.
 _LOCK_NAME = "CONCAT('restante-upgrade-', LEFT(SHA2(DATABASE(), 256), 32))"
 
+_versions = Table(VERSION_TABLE, MetaData(), Column("version_num", String(32), primary_key=True))
 _journal = Table(
     JOURNAL_TABLE,
     MetaData(),
@@ -61,6 +66,7 @@ _NO_OP = ("DO 0", ())
 _ALREADY_APPLIED = frozenset(
     {
         *(1050, 1060, 1061, 1826, 3822),  # The table, column, index or constraint exists.
+        1022,  # OceanBase reports an existing foreign key as a duplicate key.
         *(1051, 1054, 1091, 1146, 1176, 3821, 3940),  # It was dropped or renamed.
     }
 )
@@ -82,26 +88,59 @@ def exclusive_transaction(engine: Engine) -> Iterator[Connection]:
             connection.commit()
         return
     with engine.connect() as connection:
-        if not _try_lock(connection, seconds=0):
-            log.warning(
-                "Another upgrade is running on database connection %s. Waiting for it to finish.",
-                find_lock_holder(connection),
-            )
-            while not _try_lock(connection, seconds=5):
-                pass
-        try:
+        hold_lock = _hold_row_lock if is_oceanbase(connection.dialect) else _hold_named_lock
+        with hold_lock(connection):
             yield connection
             connection.commit()
-        finally:
-            if not connection.invalidated:
-                connection.rollback()
-                connection.execute(text(f"SELECT RELEASE_LOCK({_LOCK_NAME})"))
+
+
+def is_upgrade_running(connection: Connection) -> bool:
+    """Return whether another connection holds the lock of `exclusive_transaction`. May roll back."""
+    if not is_oceanbase(connection.dialect):
+        return connection.dialect.name != "sqlite" and find_lock_holder(connection) is not None
+    if not inspect(connection).has_table(VERSION_TABLE):
+        return False
+    is_free = try_lock_upgrades(connection, _versions, wait=False)
+    connection.rollback()
+    return not is_free
+
+
+@contextmanager
+def _hold_named_lock(connection: Connection) -> Iterator[None]:
+    if not _try_lock(connection, seconds=0):
+        log.warning(
+            "Another upgrade is running on database connection %s. Waiting for it to finish.",
+            find_lock_holder(connection),
+        )
+        while not _try_lock(connection, seconds=5):
+            pass
+    try:
+        yield
+    finally:
+        if not connection.invalidated:
+            connection.rollback()
+            connection.execute(text(f"SELECT RELEASE_LOCK({_LOCK_NAME})"))
+
+
+@contextmanager
+def _hold_row_lock(connection: Connection) -> Iterator[None]:
+    """Hold the lock on a second connection, because every DDL statement ends a transaction."""
+    with connection.engine.connect() as holder:
+        holder.execute(CreateTable(_versions, if_not_exists=True))
+        if not try_lock_upgrades(holder, _versions, wait=False):
+            log.warning("Another upgrade is running. Waiting for it to finish.")
+            while not try_lock_upgrades(holder, _versions, wait=True):
+                pass
+
+        @event.listens_for(connection, "before_cursor_execute")
+        def _fail_if_lock_is_lost(*_details: Any) -> None:
+            holder.execute(select(_versions))
+
+        yield
 
 
 def find_lock_holder(connection: Connection) -> int | None:
-    """Return the id of the MySQL connection that is running an upgrade, if there is one."""
-    if connection.dialect.name == "sqlite":
-        return None
+    """Return the id of the connection to MySQL or MariaDB that is running an upgrade, if any."""
     holder: int | None = connection.execute(text(f"SELECT IS_USED_LOCK({_LOCK_NAME})")).scalar()
     return holder
 

@@ -10,12 +10,10 @@ from bench.scale import (
     Costs,
     Load,
     Machines,
-    imbalance,
     limits,
     main,
     p99_wait_ms,
     plan,
-    tenant_shares,
 )
 from tests.docs.pages import blocks
 from tests.support.paths import ROOT
@@ -36,8 +34,9 @@ def test_default_load_is_a_billion_events_per_day() -> None:
 
 def test_writers_and_disk_scale_linearly_with_events() -> None:
     no_agents = replace(LOAD, agents=0, streams=0)
-    one = plan(no_agents, COSTS, MACHINES)
-    two = plan(replace(no_agents, events_a_day=2e9), COSTS, MACHINES)
+    costs = replace(COSTS, notifications_per_event=0)
+    one = plan(no_agents, costs, MACHINES)
+    two = plan(replace(no_agents, events_a_day=2e9), costs, MACHINES)
     assert two.groups_by_writer == pytest.approx(2 * one.groups_by_writer)
     assert two.groups_by_disk == pytest.approx(2 * one.groups_by_disk)
     assert two.logged_tb_a_day == pytest.approx(2 * one.logged_tb_a_day)
@@ -76,17 +75,17 @@ def test_publisher_wait_matches_queueing_theory(utilization: float, mean_wait: f
     assert p99_wait_ms(100, utilization) == p99_wait_ms(100, utilization)
 
 
-def test_placement_by_size_balances_better_than_hashing() -> None:
-    sizes = tenant_shares(replace(LOAD, tenants=1_000))
-    assert sum(sizes) == pytest.approx(1)
-    assert sizes == sorted(sizes, reverse=True)
-    assert 1 <= imbalance(sizes, 5, by_size=True) < 1.01 < imbalance(sizes, 5, by_size=False)
-    assert imbalance([0.5, 0.3, 0.2], 1, by_size=False) == pytest.approx(1)
+def test_cost_of_notifications_grows_faster_than_the_load() -> None:
+    """Twice the events need twice the processes, and each of them reads twice as much."""
+    small = replace(LOAD, agents=0, streams=0, events_a_day=5e7)
+    one, two = plan(small, COSTS, MACHINES), plan(replace(small, events_a_day=1e8), COSTS, MACHINES)
+    assert one.installations == two.installations == 1
+    assert two.notification_cores > 4 * one.notification_cores > 0
 
 
-def test_imbalance_grows_as_tenants_change() -> None:
-    sizes = tenant_shares(replace(LOAD, tenants=1_000))
-    assert imbalance(sizes, 5, by_size=True, months=24) > imbalance(sizes, 5, by_size=True)
+def test_notifications_limit_an_installation_unless_events_come_in_batches() -> None:
+    assert plan(LOAD, COSTS, MACHINES).installations > 1
+    assert plan(LOAD, replace(COSTS, notifications_per_event=0.1), MACHINES).installations == 1
 
 
 def test_options_override_the_default_load(capsys: pytest.CaptureFixture[str]) -> None:

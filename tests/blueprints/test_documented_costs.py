@@ -25,7 +25,7 @@ from tests.support.paths import ROOT
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 from tests.support.world import World
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.servers_only, pytest.mark.innodb_only(reason="counts pipelined queries")]
 PAGE = ROOT / "docs/explanation/performance.md"
 WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""

@@ -18,4 +18,4 @@ def test_documentation_stays_within_its_limits() -> None:
     assert page_count <= 70
     assert readme_lines <= 150
     assert 0 < limitation_count <= 20
-    assert word_count <= 70_000
+    assert word_count <= 68_000

@@ -99,9 +99,9 @@ class RestanteCommand:
         """Run a command and return the result, whatever its exit code."""
         return forked.run(words, env=self.environment, cwd=ROOT, timeout_seconds=timeout_seconds)
 
-    def text(self, *words: str) -> str:
+    def text(self, *words: str, timeout_seconds: float = 60.0) -> str:
         """Run a command that must succeed and return its output."""
-        done = self.run(*words)
+        done = self.run(*words, timeout_seconds=timeout_seconds)
         if done.returncode:
             raise AssertionError(
                 f"restante {' '.join(words)}: exit {done.returncode}\n{done.stdout}{done.stderr}"
@@ -117,7 +117,7 @@ class RestanteCommand:
     def upgrade(self) -> None:
         """Migrate the database to the current schema. A new SQLite file starts as a copy."""
         copy_sqlite_template(self.environment["RESTANTE_DATABASE_URL"])
-        self.text("db", "upgrade")
+        self.text("db", "upgrade", timeout_seconds=240)  # OceanBase needs about a minute.
 
     def create_tenant(self, name: str) -> str:
         """Create a tenant that accepts unsigned requests and return its ID."""

@@ -8,6 +8,7 @@ It differs from InnoDB in these ways:
   candidates first. Background jobs only get a smaller batch, and continue in their next pass.
 - A statement that waits for a lock inside a multi-statement query spins on a core, where the
   deadlock detector cannot see it. So pipelining is off by default.
+- A named lock can outlive its connection. See `try_lock_upgrades`.
 - A partition lives on one node, so only partitioned tables spread over a cluster.
 
 See docs/explanation/scaling.md for what has been tested.
@@ -17,14 +18,16 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Dialect, Table, UniqueConstraint, insert
+from pymysql.constants import ER
+from sqlalchemy import Connection, Dialect, Table, UniqueConstraint, insert
 from sqlalchemy.dialects.mysql.base import MySQLDDLCompiler, MySQLDialect, MySQLTypeCompiler
 from sqlalchemy.dialects.mysql.mysqldb import MySQLCompiler_mysqldb
-from sqlalchemy.exc import SAWarning
+from sqlalchemy.exc import OperationalError, SAWarning
 from sqlalchemy.orm import Session
 
 from restante.models import Model
@@ -58,6 +61,7 @@ PARTITION_COLUMNS = {
 }
 """These apply when a table is created. To partition an existing table, write a migration."""
 
+_QUEUE_TABLES = ("restante_queue_entry", "restante_lease_entry", "restante_timer_entry")
 _JOIN = re.compile(r"JOIN (\w+)(?: AS (\w+))?")
 _LOOKUP_HINTS = ("USE_NL", "NO_USE_NL_MATERIALIZATION", "USE_DAS")
 _VERSION = re.compile(r"OceanBase(?:.*?-v(\d+(?:\.\d+)*))?")
@@ -131,28 +135,56 @@ def check_no_pending_insert(
         return
     connection = session.connection()
     connection.exec_driver_sql("SAVEPOINT restante_probe")
-    connection.exec_driver_sql("SET @restante_wait=@@ob_trx_lock_timeout, ob_trx_lock_timeout=0")
-    try:
+    with _without_lock_waits(connection):
         connection.execute(insert(model).prefix_with("IGNORE"), keys)
-    finally:
-        if not connection.invalidated:
-            connection.exec_driver_sql("SET ob_trx_lock_timeout=@restante_wait")
     connection.exec_driver_sql("ROLLBACK TO SAVEPOINT restante_probe")
 
 
-class StatementCompiler(MySQLCompiler_mysqldb):
-    """Makes a join look up each row of a partitioned table by its key.
+def try_lock_upgrades(connection: Connection, versions: Table, *, wait: bool) -> bool:
+    """Exclude other upgrades until the connection rolls back, or return False if one is running.
 
-    Even with FORCE INDEX, OceanBase would scan all partitions for a hash join while its statistics
-    say that the table is small.
+    With GET_LOCK, an interrupted upgrade would block the next one. This lock is a row in Alembic's
+    table that must never be committed. With `wait`, it waits up to the lock timeout.
     """
+    try:
+        with nullcontext() if wait else _without_lock_waits(connection):
+            connection.execute(insert(versions).values(version_num="locked"))
+    except OperationalError as error:
+        if error.orig is None or error.orig.args[0] != ER.LOCK_WAIT_TIMEOUT:
+            raise
+        return False
+    return True
+
+
+@contextmanager
+def _without_lock_waits(connection: Connection) -> Iterator[None]:
+    connection.exec_driver_sql("SET @restante_wait=@@ob_trx_lock_timeout, ob_trx_lock_timeout=0")
+    try:
+        yield
+    finally:
+        if not connection.invalidated:
+            connection.exec_driver_sql("SET ob_trx_lock_timeout=@restante_wait")
+
+
+class StatementCompiler(MySQLCompiler_mysqldb):
+    """Writes queries in forms that OceanBase accepts and plans well."""
 
     def visit_select(self, *arguments: Any, **options: Any) -> str:
-        """Return a query's SQL with hints for its joins."""
+        """Make a join look up each row of a partitioned table by its key.
+
+        Even with FORCE INDEX, OceanBase would scan all partitions for a hash join while its
+        statistics say that the table is small.
+        """
         sql: str = super().visit_select(*arguments, **options)  # type: ignore[no-untyped-call]
         names = [alias or name for name, alias in _JOIN.findall(sql) if name in PARTITION_COLUMNS]
         hints = " ".join(f"{hint}({name})" for name in names for hint in _LOOKUP_HINTS)
         return re.sub(r"^SELECT", f"SELECT /*+ {hints} */", sql) if hints else sql
+
+    def visit_compound_select(self, *arguments: Any, **options: Any) -> str:
+        """Use UNION ALL in a recursive query, which must therefore have no cycles."""
+        sql: str = super().visit_compound_select(*arguments, **options)  # type: ignore[no-untyped-call]
+        is_recursive = getattr(options.get("visiting_cte"), "recursive", False)
+        return sql.replace(" UNION SELECT ", " UNION ALL SELECT ") if is_recursive else sql
 
 
 class _TypeCompiler(MySQLTypeCompiler):
@@ -171,6 +203,8 @@ class _DDLCompiler(MySQLDDLCompiler):
         # follow only the highest. seekdb has one node, and no such option.
         if table.name == "restante_notification" and _releases[self.dialect].product != "seekdb":
             options += " AUTO_INCREMENT_MODE='ORDER'"
+        if table.name in _QUEUE_TABLES:  # Deleted rows slow down scans until they are compacted.
+            options += " TABLE_MODE='queuing'"
         if column := PARTITION_COLUMNS.get(table.name):
             options += _partition_by(column)
         return options

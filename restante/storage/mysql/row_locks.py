@@ -13,7 +13,8 @@ from sqlalchemy import Connection, text
 from sqlalchemy.exc import DBAPIError
 
 from restante.storage.failures import Refusal, classify, error_code
-from restante.storage.migrate import VERSION_TABLE, revision_through
+from restante.storage.migrate import revision_through
+from restante.storage.upgrade import VERSION_TABLE
 
 _CLAUSES_WITHOUT_WAIT = ("FOR UPDATE SKIP LOCKED", "FOR UPDATE NOWAIT")
 # This is a join like those of `key_list`, because a server may lock rows only in simpler queries.

@@ -19,7 +19,8 @@ from sqlalchemy.exc import DBAPIError
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.migrate import SchemaError
-from restante.storage.upgrade import exclusive_transaction, find_lock_holder
+from restante.storage.mysql.oceanbase import is_oceanbase
+from restante.storage.upgrade import VERSION_TABLE, exclusive_transaction, find_lock_holder
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from tests.support.databases.per_worker import create_empty
@@ -166,7 +167,7 @@ def test_later_migration_applies_each_statement_once(engine: Engine, tmp_path: P
                 f"DROP INDEX ix_restante_inbox_weight{on_table}",
                 "ALTER TABLE restante_inbox DROP COLUMN weight",
                 "ALTER TABLE restante_agent_inbox DROP COLUMN label",
-                f"UPDATE {schema.VERSION_TABLE} SET version_num = '{head}'",
+                f"UPDATE {VERSION_TABLE} SET version_num = '{head}'",
             ):
                 connection.exec_driver_sql(undo)
         if completed:
@@ -187,11 +188,19 @@ def test_existing_table_with_the_same_name_is_never_adopted(engine: Engine) -> N
 def test_upgrade_stops_when_it_loses_the_lock(
     engine: Engine, baseline_upgrade: dict[str, Any]
 ) -> None:
+    row_holders = []
+
+    @event.listens_for(engine, "before_cursor_execute")
+    def note_row_lock(_connection: Any, cursor: Any, _sql: str, values: Any, *_rest: Any) -> None:
+        if values == {"version_num": "locked"}:  # This is the lock on OceanBase.
+            row_holders.append(cursor.connection.thread_id())
+
     def kill_lock_holder() -> None:
         with pytest.raises(SchemaError, match="still running"):
             schema.check(engine, MIGRATIONS)
         with engine.connect() as connection:
-            connection.exec_driver_sql(f"KILL {find_lock_holder(connection)}")
+            holder = row_holders[0] if row_holders else find_lock_holder(connection)
+            connection.exec_driver_sql(f"KILL {holder}")
 
     with before_creating(engine, "restante_inbox", kill_lock_holder), pytest.raises(DBAPIError):
         migrate.upgrade(engine, MIGRATIONS)
@@ -224,6 +233,7 @@ def test_concurrent_upgrades_wait_and_say_so(
         processes = [start("db", "upgrade") for _ in range(2)]
         for process in processes:
             read_until(process, "Waiting for it to finish")
-        assert inspect(connection).get_table_names() == []
+        lock_tables = [VERSION_TABLE] if is_oceanbase(engine.dialect) else []
+        assert inspect(connection).get_table_names() == lock_tables
     assert [process.wait() for process in processes] == [0, 0]
     assert describe(engine) == baseline_upgrade

@@ -44,6 +44,7 @@ def test_publish_statements(inbox: AgentInbox, size: int) -> None:
 
 @pytest.mark.quick
 @SIZES
+@pytest.mark.innodb_only(reason="counts the statements of a claim")
 def test_claim_statements(inbox: AgentInbox, size: int) -> None:
     inbox.publish_many(inbox.publication() for _ in range(size))
     sent = record_statements(inbox.database, lambda: inbox.take("p", limit=size))
@@ -57,6 +58,7 @@ def test_claim_statements(inbox: AgentInbox, size: int) -> None:
     ]
 
 
+@pytest.mark.innodb_only(reason="counts the statements of a claim")
 def test_claim_id_adds_one_statement(inbox: AgentInbox) -> None:
     inbox.publish()
     sent = record_statements(inbox.database, lambda: inbox.take("p", claim_id="n" * 16))
@@ -130,6 +132,7 @@ def test_ordering_key_statements(inbox: AgentInbox) -> None:
 
 
 @pytest.mark.servers_only
+@pytest.mark.innodb_only(reason="counts the statements of a claim")
 def test_group_sends_the_same_statements_as_one_request(tenant: Tenant) -> None:
     """Only the query that stops at a claim's limit is sent once per inbox."""
     per_inbox = ("SELECT restante_queue_entry",)

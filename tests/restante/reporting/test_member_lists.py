@@ -96,5 +96,5 @@ def test_platform_view_lists_tenants_and_maintenance(inbox: AgentInbox) -> None:
     result = inbox.run(lambda s: load_system_status(s, who))
     assert [since for _, since in result.due] == [None] * 5
     server, revision = inbox.run(lambda s: database_report(s, who))
-    assert server.product in ("SQLite", "MariaDB", "MySQL")
+    assert server.product in ("SQLite", "MariaDB", "MySQL", "seekdb")
     assert revision is None or revision.isdigit()

@@ -145,7 +145,7 @@ def main() -> None:
         prog="python -m tests.simulations.fuzz.run", description=__doc__
     )
     parser.add_argument(
-        "backend", choices=["sqlite", "mariadb", "mysql"], help="database to test on"
+        "backend", choices=["sqlite", "mariadb", "mysql", "oceanbase"], help="database to test on"
     )
     parser.add_argument("--seconds", type=float, default=60, help="length of the run (default: 60)")
     parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")

@@ -73,7 +73,7 @@ def test_delete_from_a_tiny_table_does_not_wait_for_neighbouring_rows(
             text(
                 f"ANALYZE TABLE {QueueEntry.__table__}, {LeaseEntry.__table__}, {TimerEntry.__table__}"
             )
-        ).all()
+        ).close()
         for event in others:
             indexes.delete_entries(holder, [event])
         holder.connection()

@@ -35,7 +35,16 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.fixture(
-    params=["READ COMMITTED", pytest.param("REPEATABLE READ", marks=pytest.mark.servers_only)]
+    params=[
+        "READ COMMITTED",
+        pytest.param(
+            "REPEATABLE READ",
+            marks=[
+                pytest.mark.servers_only,
+                pytest.mark.innodb_only(reason="locks rows that are newer than the snapshot"),
+            ],
+        ),
+    ]
 )
 def engine(database: TestDatabase, request: pytest.FixtureRequest) -> Iterator[Engine]:
     """A plain SQLAlchemy engine without Restante's configuration."""

@@ -16,8 +16,8 @@ from sqlalchemy.schema import CreateTable
 
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.ids import new_ids
+from restante.inbox import publish
 from restante.inbox.leasing.settle import Ack
-from restante.inbox.publishing.publish import publish
 from restante.models import metadata
 from restante.models.inbox import InboxEvent
 from restante.models.notifications import Notification

@@ -1,0 +1,48 @@
+"""Repeat the tests of the guarantees on seekdb, the single-node edition of OceanBase.
+
+To run any other test there, use `pytest --backends oceanbase FILE`.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.paths import ROOT
+from tests.support.programs import seekdb
+from tests.support.programs.unavailable import skip_if_unavailable
+
+pytestmark = pytest.mark.version_matrix(reason="repeats tests on OceanBase")
+
+SUITES = {
+    "schema": (20, ["databases/migrations", "end_to_end/acceptance/test_leak_test.py"]),
+    "delivery": (
+        400,
+        [
+            "databases/races",
+            "end_to_end/progress",
+            "restante/notifications/test_tailer.py",
+            "restante/reporting/test_event_search.py",
+            "restante/storage/mysql/test_lost_commits.py",
+            "restante/storage/mysql/test_oceanbase.py",
+        ],
+    ),
+}
+"""The least number of tests that must pass, and their paths."""
+
+
+@pytest.mark.timeout(1800, func_only=True)
+@pytest.mark.parametrize("suite", SUITES)
+def test_suite_passes_on_partitioned_tables(suite: str, tmp_path: Path) -> None:
+    skip_if_unavailable(seekdb.server_command)
+    minimum, paths = SUITES[suite]
+    options = ["-q", "-n0", "--backends=oceanbase", "-k", "oceanbase", "--tb=short"]
+    argv = [sys.executable, "-m", "pytest", *options, f"--basetemp={tmp_path}"]
+    argv += [f"tests/{path}" for path in paths]
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert int(re.findall(r"(\d+) passed", done.stdout)[-1]) >= minimum
