@@ -186,6 +186,10 @@ class StatementCompiler(MySQLCompiler_mysqldb):
         is_recursive = getattr(options.get("visiting_cte"), "recursive", False)
         return sql.replace(" UNION SELECT ", " UNION ALL SELECT ") if is_recursive else sql
 
+    def limit_clause(self, select: Any, **options: Any) -> str:
+        """Lower the number that stands for no limit, because OceanBase adds the offset to it."""
+        return super().limit_clause(select, **options).replace(str(2**64 - 1), str(2**32 - 1))
+
 
 class _TypeCompiler(MySQLTypeCompiler):
     """Replaces the missing `ascii` character set. `utf8mb4_bin` compares ASCII text the same way."""

@@ -23,6 +23,7 @@ SUITES = {
     "delivery": (
         400,
         [
+            "blueprints/admin/test_erasure.py",
             "databases/races",
             "end_to_end/progress",
             "restante/notifications/test_tailer.py",
