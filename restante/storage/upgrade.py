@@ -124,7 +124,10 @@ def _hold_named_lock(connection: Connection) -> Iterator[None]:
 
 @contextmanager
 def _hold_row_lock(connection: Connection) -> Iterator[None]:
-    """Hold the lock on a second connection, because every DDL statement ends a transaction."""
+    """Hold the lock on a second connection, because every DDL statement ends a transaction.
+
+    If that connection fails, the upgrade stops after its current statement.
+    """
     with connection.engine.connect() as holder:
         holder.execute(CreateTable(_versions, if_not_exists=True))
         if not try_lock_upgrades(holder, _versions, wait=False):

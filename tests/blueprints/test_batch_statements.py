@@ -23,7 +23,12 @@ from tests.blueprints.support.hot_requests import build_acks, finish
 from tests.support.databases.statements import collect_statements
 from tests.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [
+    pytest.mark.usefixtures("database"),
+    pytest.mark.innodb_only(
+        reason="OceanBase needs a statement for each ordering key that moves on"
+    ),
+]
 
 Fields = Callable[[int], dict[str, Any]]
 

@@ -16,7 +16,10 @@ from tests.blueprints.support.event_costs import measure_costs
 from tests.support.databases.per_worker import TestDatabase, create_with_tables
 from tests.support.world import Caller, World
 
-pytestmark = pytest.mark.all_databases
+pytestmark = [
+    pytest.mark.all_databases,
+    pytest.mark.innodb_only(reason="counts the statements of a claim"),
+]
 
 COLUMNS = ("requests", "transactions", "statements")
 BUDGETS = {

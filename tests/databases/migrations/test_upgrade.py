@@ -188,7 +188,7 @@ def test_existing_table_with_the_same_name_is_never_adopted(engine: Engine) -> N
 def test_upgrade_stops_when_it_loses_the_lock(
     engine: Engine, baseline_upgrade: dict[str, Any]
 ) -> None:
-    row_holders = []
+    row_holders, earlier_tables = [], []
 
     @event.listens_for(engine, "before_cursor_execute")
     def note_row_lock(_connection: Any, cursor: Any, _sql: str, values: Any, *_rest: Any) -> None:
@@ -196,6 +196,7 @@ def test_upgrade_stops_when_it_loses_the_lock(
             row_holders.append(cursor.connection.thread_id())
 
     def kill_lock_holder() -> None:
+        earlier_tables.extend(inspect(engine).get_table_names())
         with pytest.raises(SchemaError, match="still running"):
             schema.check(engine, MIGRATIONS)
         with engine.connect() as connection:
@@ -204,7 +205,9 @@ def test_upgrade_stops_when_it_loses_the_lock(
 
     with before_creating(engine, "restante_inbox", kill_lock_holder), pytest.raises(DBAPIError):
         migrate.upgrade(engine, MIGRATIONS)
-    assert not inspect(engine).has_table("restante_inbox")
+    # OceanBase's lock has its own connection, so the statement that was being sent still runs.
+    new_tables = set(inspect(engine).get_table_names()).difference(earlier_tables)
+    assert new_tables == ({"restante_inbox"} if row_holders else set())
     migrate.upgrade(engine, MIGRATIONS)
     assert describe(engine) == baseline_upgrade
 

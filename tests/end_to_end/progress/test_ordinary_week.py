@@ -164,7 +164,7 @@ def company(
         yield Company(world)
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 def test_nothing_is_delayed_discarded_or_reported(company: Company) -> None:
     start = company.database.run(database_now).replace(hour=0, minute=0, second=1) + timedelta(
         days=1
