@@ -18,9 +18,13 @@ from tests.architecture.sources import imports, tree
 pytestmark = pytest.mark.quick
 
 # Add a line for each new migration. Change a line only if an upgrade of SQLAlchemy or Alembic
-# spells the same schema differently. MariaDB shares the checksum of MySQL.
+# spells the same schema differently. A server without its own checksum shares that of MySQL.
 CHECKSUMS = {
-    "0001": {"sqlite": "735fb6a7234afe55", "mysql": "9efe27f831d1d6bd"},
+    "0001": {
+        "sqlite": "735fb6a7234afe55",
+        "mysql": "9efe27f831d1d6bd",
+        "oceanbase": "29de9784ff2eaae5",
+    },
     "0002": {"sqlite": "1029486f280926bd", "mysql": "687bb465fa0e000b"},
     "0003": {"sqlite": "c4ae9ae72a1705ba", "mysql": "97adc89169c81736"},
     "0004": {"sqlite": "596692dd13187cc8", "mysql": "c9d1c07f7a3fc980"},
@@ -38,7 +42,11 @@ CHECKSUMS = {
     "0016": {"sqlite": "647a436b92da8a2d", "mysql": "535d4a9c08f3398e"},
     "0017": {"sqlite": "492bc5895e7aa3ff", "mysql": "b5d7263326bd3e87"},
     "0018": {"sqlite": "3a5d5d57d5f9e910", "mysql": "6d196bb1af6f82f7"},
-    "0019": {"sqlite": "c935bca99d283812", "mysql": "e16925b67db31173"},
+    "0019": {
+        "sqlite": "c935bca99d283812",
+        "mysql": "e16925b67db31173",
+        "oceanbase": "cbd22f263cdd81f2",
+    },
     "0020": {"sqlite": "573a4b9435d55114", "mysql": "64ff83778dbd1dde"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
@@ -70,8 +78,10 @@ def test_migrations_run_the_recorded_sql(empty_database_url: str, backend: str) 
     engine = make_engine(empty_database_url)
     actual = {file.name[:4]: apply_and_hash(engine, file.name[:4]) for file in FILES}
     engine.dispose()
-    assert actual == {revision: known[dialect] for revision, known in CHECKSUMS.items()}, (
-        f"The {dialect} checksums are {actual}. Add a new migration to CHECKSUMS. "
+    assert actual == {
+        revision: known.get(backend, known[dialect]) for revision, known in CHECKSUMS.items()
+    }, (
+        f"The {backend} checksums are {actual}. Add a new migration to CHECKSUMS. "
         "If an existing migration has changed, undo the change and make it in a new migration."
     )
 

@@ -19,7 +19,17 @@ from tests.support.programs.unavailable import skip_if_unavailable
 pytestmark = pytest.mark.version_matrix(reason="repeats tests on OceanBase")
 
 SUITES = {
-    "schema": (20, ["databases/migrations", "end_to_end/acceptance/test_leak_test.py"]),
+    # Each of these runs all migrations, which takes about a minute.
+    "schema": (
+        6,
+        [
+            "databases/migrations/test_frozen.py",
+            "databases/migrations/test_full_database.py",
+            "databases/migrations/test_upgrade.py::test_first_upgrade_completes_after_interruptions",
+            "databases/migrations/test_upgrade.py::test_upgrade_stops_when_it_loses_the_lock",
+            "end_to_end/acceptance/test_leak_test.py",
+        ],
+    ),
     "delivery": (
         400,
         [
