@@ -15,6 +15,14 @@ from operator import itemgetter
 
 DAY_SECONDS = 86_400
 SEED = 20
+DEFAULT_RANGE = (0.001, 1e15)
+OPTION_RANGES = {
+    "peak": (1, 1e6),
+    "full": (0.01, 1),
+    **dict.fromkeys(
+        ("streams", "events_a_day", "payload_bytes", "unsettled_hours", "log_days"), (0, 1e15)
+    ),
+}
 MAX_INBOX_UTILIZATION = 0.8
 """Above this, publishers to one inbox wait noticeably for each other."""
 MAX_NOTIFICATION_SHARE = 0.5
@@ -68,19 +76,19 @@ class Costs:
         notification_database_us: What the database spends on sending it to one process.
     """
 
-    database_us: float = 2_000.0
-    web_us: float = 4_000.0
+    database_us: float = 2_600.0
+    web_us: float = 5_100.0
     notifications_per_event: float = 1.0
-    notification_web_us: float = 20.0
-    notification_database_us: float = 1.0
-    empty_database_us: float = 2_500.0
-    empty_web_us: float = 4_000.0
-    inbox_rate: float = 350.0
-    batched_inbox_rate: float = 5_000.0
+    notification_web_us: float = 19.0
+    notification_database_us: float = 2.0
+    empty_database_us: float = 2_600.0
+    empty_web_us: float = 5_600.0
+    inbox_rate: float = 310.0
+    batched_inbox_rate: float = 2_600.0
     # The sizes exclude the payload, which is deleted when the event completes.
-    live_bytes: float = 1_200.0
-    archived_bytes: float = 800.0
-    logged_bytes: float = 2_000.0
+    live_bytes: float = 1_900.0
+    archived_bytes: float = 940.0
+    logged_bytes: float = 2_900.0
     stream_kib: float = 22.0
     streams_per_process: int = 10_000
     idle_poll_seconds: float = 300.0
@@ -110,7 +118,7 @@ class Plan:
 
 def plan(load: Load, costs: Costs, machines: Machines) -> Plan:
     """Compute the resources for a workload."""
-    polls = (load.agents - load.streams) / costs.idle_poll_seconds
+    polls = max(0, load.agents - load.streams) / costs.idle_poll_seconds
     web = load.peak_rate * costs.web_us + polls * costs.empty_web_us
     database = load.peak_rate * costs.database_us + polls * costs.empty_database_us
     usable = machines.cores * machines.full
@@ -204,8 +212,15 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.scale", description=__doc__)
     for field in (*fields(Load), *fields(Costs), *fields(Machines)):
         option = "--" + field.name.replace("_", "-")
-        parser.add_argument(option, type=type(field.default), default=field.default)
+        parser.add_argument(
+            option, type=type(field.default), default=field.default, help="default: %(default)g"
+        )
     args = parser.parse_args(argv)
+    for name, value in vars(args).items():
+        lowest, highest = OPTION_RANGES.get(name, DEFAULT_RANGE)
+        if not lowest <= value <= highest:
+            option = "--" + name.replace("_", "-")
+            parser.error(f"{option} is {value:g}. Use a number from {lowest:g} to {highest:g}.")
     load, costs, machines = (
         cls(**{field.name: getattr(args, field.name) for field in fields(cls)})
         for cls in (Load, Costs, Machines)

@@ -1,4 +1,4 @@
-# Two Restante servers on your MySQL or MariaDB database. Set the image and the public URL below.
+# Two Restante servers on MySQL, MariaDB or OceanBase. Set the image and the public URL below.
 # See "Run on Kubernetes" in docs/how-to/customize-a-deployment.md.
 apiVersion: v1
 kind: List

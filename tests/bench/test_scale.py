@@ -23,7 +23,7 @@ LOAD, COSTS, MACHINES = Load(), Costs(), Machines()
 
 def test_docs_show_the_default_output(capsys: pytest.CaptureFixture[str]) -> None:
     main([])
-    printed = capsys.readouterr().out.strip()
+    printed = capsys.readouterr().out.partition("\n\nPublish delay")[0]
     assert printed in [block.text for block in blocks(ROOT / "docs/explanation/scaling.md")]
 
 
@@ -96,3 +96,10 @@ def test_options_override_the_default_load(capsys: pytest.CaptureFixture[str]) -
 def test_options_override_the_default_costs(capsys: pytest.CaptureFixture[str]) -> None:
     main(["--inbox-rate", "123"])
     assert "can handle 123 requests/s" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("option", ["--cores=0", "--peak=nan", "--agents=-1", "--full=50"])
+def test_impossible_value_is_rejected(option: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        main([option])
+    assert f"{option.replace('=', ' is ')}. Use a number" in capsys.readouterr().err

@@ -207,8 +207,10 @@ class _DDLCompiler(MySQLDDLCompiler):
         # follow only the highest. seekdb has one node, and no such option.
         if table.name == "restante_notification" and _releases[self.dialect].product != "seekdb":
             options += " AUTO_INCREMENT_MODE='ORDER'"
-        if table.name in _QUEUE_TABLES:  # Deleted rows slow down scans until they are compacted.
-            options += " TABLE_MODE='queuing'"
+        # Deleted rows slow down every claim. This mode drops them soon after OceanBase has flushed
+        # them from memory, instead of in the daily compaction.
+        if table.name in _QUEUE_TABLES:
+            options += " TABLE_MODE='extreme'"
         if column := PARTITION_COLUMNS.get(table.name):
             options += _partition_by(column)
         return options

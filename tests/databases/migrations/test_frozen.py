@@ -23,7 +23,7 @@ CHECKSUMS = {
     "0001": {
         "sqlite": "735fb6a7234afe55",
         "mysql": "9efe27f831d1d6bd",
-        "oceanbase": "29de9784ff2eaae5",
+        "oceanbase": "e403cba81e167a71",
     },
     "0002": {"sqlite": "1029486f280926bd", "mysql": "687bb465fa0e000b"},
     "0003": {"sqlite": "c4ae9ae72a1705ba", "mysql": "97adc89169c81736"},

@@ -327,6 +327,11 @@ _MISTAKES = (
         "parameters of libpq.",
     ),
     _Mistake(
+        (1273,),
+        r"Unknown collation",
+        "Keep the outbox in PostgreSQL, MySQL, MariaDB or SQLite. It does not support OceanBase.",
+    ),
+    _Mistake(
         (3159,),
         r"certificate (verify failed|file|for)|(does not|doesn't) support (SSL|it)",
         "Check the TLS mode and the CA file in the URL.",

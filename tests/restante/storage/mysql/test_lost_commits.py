@@ -240,6 +240,7 @@ def test_application_reports_its_lost_commit_and_keeps_working(
     assert (inbox.run(epochs.commits_lost_at) is not None) == commits
 
 
+@pytest.mark.innodb_only(reason="uses ROLLBACK AND CHAIN")
 def test_application_that_commits_after_an_unnoticed_rollback_raises_no_alarm(
     database: TestDatabase, inbox: AgentInbox
 ) -> None:
@@ -271,6 +272,7 @@ def lose_deadlock(connection: Connection, locked_inbox_id: bytes) -> None:
 
 
 @pytest.mark.parametrize("commits_through", ["connection", "driver"])
+@pytest.mark.innodb_only(reason="relies on how InnoDB chooses the victim of a deadlock")
 def test_deadlock_after_the_commit_of_an_inner_session_raises_no_alarm(
     database: TestDatabase, inbox: AgentInbox, commits_through: str
 ) -> None:

@@ -25,6 +25,7 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql import oceanbase
 from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
 from restante.storage.transaction import Database
+from restante_agent.outbox import database as outbox
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import statements_of
 from tests.support.databases.proxy import build_error, database_proxy
@@ -178,3 +179,12 @@ def test_check_for_pending_inserts_leaves_nothing_behind(database: TestDatabase)
             )
         assert session.scalar(text("SELECT @@ob_trx_lock_timeout")) == LOCK_WAIT_SECONDS * 10**6
         assert not session.scalars(select(Notification.notification_id)).all()
+
+
+@pytest.mark.oceanbase_only
+def test_outbox_is_refused_with_a_remedy(empty_database_url: str) -> None:
+    with (
+        outbox.Database(empty_database_url) as application,
+        pytest.raises(outbox.DatabaseMisconfigured, match="does not support OceanBase"),
+    ):
+        application.create_tables()
