@@ -145,10 +145,10 @@ def check_server(engine: Engine) -> ServerReport:
     """Check the server's settings and test its row locks, without changing anything."""
     with engine.connect() as connection:
         report = check_connection(connection)
-        is_refused = any(finding.level is Severity.FATAL for finding in report.findings)
-        if is_refused or connection.dialect.name == "sqlite":
-            return report
-        return replace(report, findings=(*report.findings, *_check_row_locks(connection)))
+    is_refused = any(finding.level is Severity.FATAL for finding in report.findings)
+    if is_refused or engine.dialect.name == "sqlite":
+        return report
+    return replace(report, findings=(*report.findings, *_check_row_locks(engine)))
 
 
 def check_connection(connection: Connection) -> ServerReport:
@@ -186,10 +186,8 @@ def _check_version(product: str, version: tuple[int, ...]) -> Iterator[Finding]:
         )
 
 
-def _check_row_locks(connection: Connection) -> Iterator[Finding]:
-    with connection.engine.connect() as rival:
-        defect = find_lock_defect(connection, rival)
-    if defect is not None:
+def _check_row_locks(engine: Engine) -> Iterator[Finding]:
+    if defect := find_lock_defect(engine):
         yield Finding.fatal(
             "row_locks",
             f"The database's row locks do not work: {defect}. Two consumers could claim the same "

@@ -9,11 +9,11 @@ The test locks the row that holds the schema's revision, which no request locks,
 from __future__ import annotations
 
 from pymysql.constants import ER
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, Engine, text
 from sqlalchemy.exc import DBAPIError
 
+from restante.storage import migrate
 from restante.storage.failures import Refusal, classify, error_code
-from restante.storage.migrate import revision_through
 from restante.storage.upgrade import VERSION_TABLE
 
 _CLAUSES_WITHOUT_WAIT = ("FOR UPDATE SKIP LOCKED", "FOR UPDATE NOWAIT")
@@ -24,7 +24,7 @@ _SELECT_ROW = (
 )
 
 
-def find_lock_defect(holder: Connection, rival: Connection) -> str | None:
+def find_lock_defect(engine: Engine) -> str | None:
     """Lock a row in each way that Restante does, and try to lock it again on another connection.
 
     Returns:
@@ -33,17 +33,17 @@ def find_lock_defect(holder: Connection, rival: Connection) -> str | None:
     Raises:
         DBAPIError: The server refused a statement for a temporary reason (see `failures`).
     """
-    revision = revision_through(holder)
+    revision = migrate.revision(engine)
     if revision is None:
         return None
     try:
         for first in ("FOR UPDATE", *_CLAUSES_WITHOUT_WAIT):
-            # If another process has the row, then its lock has just excluded this one.
-            if _try_lock(holder, revision, first):
+            with engine.connect() as holder, engine.connect() as rival:
+                if not _try_lock(holder, revision, first):
+                    continue  # Another process has the row, and its lock has excluded this one.
                 for second in _CLAUSES_WITHOUT_WAIT:
                     if _try_lock(rival, revision, second):
                         return f"two connections locked the same row, with {first} and {second}"
-            holder.rollback()
     except DBAPIError as error:
         # TiDB reports a lock that it cannot plan as an unknown error.
         if classify(error) is not None and error_code(error) != ER.UNKNOWN_ERROR:

@@ -73,6 +73,14 @@ def test_servers_that_start_together_are_accepted(migrated_database_url: str) ->
         list(pool.map(require_supported, [migrated_database_url] * 12))
 
 
+def test_finding_names_the_row_locks(proxy: DatabaseProxy) -> None:
+    proxy.replacements = LIKE_TIDB
+    engine = make_engine(proxy.url)
+    findings = check_server(engine).findings
+    engine.dispose()
+    assert [each.subject for each in findings if each.level == "refused"] == ["row_locks"]
+
+
 def test_first_upgrade_reports_the_defect(empty_database_url: str) -> None:
     with database_proxy(empty_database_url) as proxy:
         proxy.replacements = LIKE_TIDB
