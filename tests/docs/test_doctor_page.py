@@ -24,6 +24,7 @@ SUBJECT_POSITIONS = {
 """The position of the subject argument in each call that creates a finding."""
 PAGE = (ROOT / "docs/reference/doctor.md").read_text().partition("## Findings")[2]
 TEST_FILES = [
+    "restante/storage/mysql/test_row_locks.py",
     "end_to_end/acceptance/test_commands.py",
     "end_to_end/acceptance/test_doctor_self_test.py",
     "blueprints/admin/test_sources.py",
