@@ -76,9 +76,8 @@ _ALREADY_APPLIED = frozenset(
 def exclusive_transaction(engine: Engine) -> Iterator[Connection]:
     """Wait until no other upgrade runs, then yield a connection that commits when the block ends.
 
-    The migrations must run on this connection, because it holds the lock. An upgrade that loses the
-    lock has then also lost its ability to write. If the process dies, the server keeps the lock
-    until the last statement has ended.
+    The migrations must run on this connection, because it fails once the lock is lost. If the
+    process dies, MySQL and MariaDB keep the lock until the last statement has ended.
     """
     if engine.dialect.name == "sqlite":
         with _begin_sqlite(engine) as connection:
