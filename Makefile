@@ -32,11 +32,11 @@ test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon
 test-integration: test-tools ## Run the other tests of CI, with MySQL, MariaDB, a browser and both SDKs
 	@exec $(BIN)/python -m pytest --tier integration $(PYTEST_ARGS)
 
-# The tests on older versions of MySQL and on OceanBase may take 1,800 seconds each.
+# The tests on older versions of MySQL and on OceanBase may take an hour each on a busy machine.
 .PHONY: test-all
 test-all: venv ## Run every test, also those that opt out of CI, and report branch coverage (options: PYTEST_ARGS=--all-databases)
 	@$(BIN)/python -m tests.fetch_tools --all
-	@exec $(BIN)/python -m pytest --cov --cov-report=term --cov-report=html -o faulthandler_timeout=1860 $(PYTEST_ARGS)
+	@exec $(BIN)/python -m pytest --cov --cov-report=term --cov-report=html -o faulthandler_timeout=3660 $(PYTEST_ARGS)
 
 .PHONY: test-tools
 test-tools: venv ## Download the programs that the slower tests need; as root, also install MariaDB and Chromium

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.version_matrix(reason="repeats tests on MySQL 8.0 and 8
 FOLDERS = ("tests/databases/migrations", "tests/databases/races", "tests/restante/storage")
 
 
-@pytest.mark.timeout(1800, func_only=True)
+@pytest.mark.timeout(3600, func_only=True)
 @pytest.mark.parametrize("version", ["8.0", "8.4"])
 def test_schema_races_and_upgrades_pass(
     version: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

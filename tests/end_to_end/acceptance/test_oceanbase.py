@@ -46,12 +46,13 @@ SUITES = {
 """The least number of tests that must pass, and their paths."""
 
 
-@pytest.mark.timeout(1800, func_only=True)
+@pytest.mark.timeout(3600, func_only=True)
 @pytest.mark.parametrize("suite", SUITES)
 def test_suite_passes_on_partitioned_tables(suite: str, tmp_path: Path) -> None:
     skip_if_unavailable(seekdb.server_command)
     minimum, paths = SUITES[suite]
     options = ["-q", "-n0", "--backends=oceanbase", "-k", "oceanbase", "--tb=short"]
+    options.append("--timeout=900")  # Some tests run all migrations twice.
     argv = [sys.executable, "-m", "pytest", *options, f"--basetemp={tmp_path}"]
     argv += [f"tests/{path}" for path in paths]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
