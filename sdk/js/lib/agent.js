@@ -317,6 +317,7 @@ export class Worker {
       const key = finished !== null && result === "acked" ? "known" : result;
       this.#logEvent(`Finished event_id=${event.event_id} outcome=${key}`);
       this.#summary[key] += 1;
+      this.schedule.leaseEnded();
       // After a release, the response to a claim says when the retry is due.
       if (mustPoll || result === "released" || delivery.stopReason !== null) this.schedule.pollNow();
     });

@@ -120,6 +120,7 @@ export class PollSchedule {
   #nextPollAt;
   #interval = MIN_POLL_SECONDS;
   #pollNow = false;
+  #awaitsCapacity = false;
   #backoffUntil = -Infinity;
   #failures = 0;
   #failingSince = 0;
@@ -137,6 +138,11 @@ export class PollSchedule {
   /** Claim as soon as any backoff ends, because an event may be claimable. */
   pollNow() {
     this.#pollNow = true;
+  }
+
+  /** Claim now if events wait because the agent had reached its `max_in_flight`. */
+  leaseEnded() {
+    if (this.#awaitsCapacity) this.pollNow();
   }
 
   /** Record that the stream is open and has delivered a frame. */
@@ -174,8 +180,9 @@ export class PollSchedule {
     const isContended = !count && !claim.spent && claim.claimable && !claim.reason;
     if (count || isContended) this.#interval = MIN_POLL_SECONDS;
     if (count ? claim.claimable || count >= limit : claim.spent) this.#pollNow = true;
-    // No frame announces the end of a race or a throttle.
-    const needsPoll = isContended || claim.reason === "throttled";
+    this.#awaitsCapacity = claim.reason === "in_flight" && claim.claimable > 0;
+    // No frame announces another consumer's ack, or the end of a race or a throttle.
+    const needsPoll = this.#awaitsCapacity || isContended || claim.reason === "throttled";
     const expectsFrames = this.hasStream && this.trustsStream && !needsPoll;
     // Only an empty claim advances the worker's saved position, so one follows the last event.
     this.#reliesOnStream = expectsFrames && !count && !claim.reason;

@@ -45,6 +45,7 @@ class PollSchedule:
         self._random = random
         self._poll_at, self._interval = now, MIN_POLL_SECONDS
         self._woken = False
+        self._awaits_capacity = False
         self._retry_at = -math.inf
         self._failures, self._failing_since = 0, now
         self._clock_steps = count_steps()
@@ -56,6 +57,11 @@ class PollSchedule:
     def wake(self) -> None:
         """Make a claim due now, or at the end of the backoff after a failure."""
         self._woken = True
+
+    def lease_ended(self) -> None:
+        """Make a claim due if events wait because the agent had reached its `max_in_flight`."""
+        if self._awaits_capacity:
+            self.wake()
 
     def frame_received(self, now: float) -> None:
         """Record that the stream is open and has delivered a frame."""
@@ -89,8 +95,9 @@ class PollSchedule:
         if (claim.claimable or len(claim.events) >= limit) if claim.events else claim.spent:
             self._woken = True
         suggested = (claim.next_poll_ms or 0) / 1000
-        # No frame announces the end of a race or a throttle.
-        needs_poll = lost_race or claim.reason == "throttled"
+        self._awaits_capacity = claim.reason == "in_flight" and bool(claim.claimable)
+        # No frame announces another consumer's ack, or the end of a race or a throttle.
+        needs_poll = self._awaits_capacity or lost_race or claim.reason == "throttled"
         expects_frames = self.is_streaming and self.trusts_stream and not needs_poll
         # Only an empty claim advances the worker's saved position, so one follows the last event.
         self._relies_on_stream = expects_frames and not (claim.events or claim.reason)

@@ -207,6 +207,7 @@ class WorkerState:
         """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
         self._log_event("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
         self.leases.remove(delivery)
+        self.schedule.lease_ended()
         self.counts[outcome] += 1
         is_lost = delivery.stop_reason is StopReason.LEASE_LOST
         if is_lost and failure:

@@ -37,6 +37,24 @@ test("a finished event is acked without calling the handler again", async () => 
   assert.deepEqual(fixture.inbox.row(eventId).result, { times: 1 });
 });
 
+test("an ack triggers the next claim if the agent was at its max_in_flight", async () => {
+  const { clock, inbox, client } = createFixture();
+  const first = inbox.publish();
+  const atLimit = ok({ events: [], reason: "in_flight", claimable: 1, next_poll_ms: 300_000 });
+  inbox.before = ({ path, body }) =>
+    path.endsWith("/claim") && !body.ack && inbox.row(first).status === "claimed" ? atLimit : null;
+  const starts = [];
+  const handler = async () => {
+    starts.push(clock.now());
+    if (starts.length === 2) return agent.stop();
+    inbox.publish();
+    await clock.sleep(5);
+  };
+  const agent = new Agent(client, handler, { stream: false, concurrency: 2, log: recordingLog() });
+  await agent.run({ handleSignals: false });
+  assert.equal(starts[1] - starts[0], 5);
+});
+
 test("stop waits for handlers and releases the events that do not finish", async () => {
   const fixture = createFixture();
   const [quick, slow] = [fixture.inbox.publish({ payload: { s: 5 } }), fixture.inbox.publish({ payload: { s: 1e6 } })];

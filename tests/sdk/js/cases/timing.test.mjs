@@ -73,6 +73,16 @@ test("polling continues until the stream outlasts its first frames", () => {
   assert.ok(pollsAfterFrame(51));
 });
 
+test("a worker at max_in_flight polls only while events wait", () => {
+  const schedule = new PollSchedule({ random: lowest, now: 0 });
+  schedule.hasStream = schedule.trustsStream = true;
+  const getDelay = (claimable) => {
+    schedule.claimSucceeded(claim({ reason: "in_flight", claimable, next_poll_ms: 1000 }), { limit: 1, now: 0 });
+    return schedule.dueAt();
+  };
+  assert.deepEqual([getDelay(3), getDelay(0)], [1, 300]);
+});
+
 test("failed claims back off for up to a minute", () => {
   const schedule = new PollSchedule({ random: highest, now: 0 });
   const delays = Array.from({ length: 9 }, () => {

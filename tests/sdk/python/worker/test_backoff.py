@@ -72,6 +72,20 @@ def test_polling_continues_until_the_stream_outlasts_its_first_frames() -> None:
     assert polls_after_frame(51)
 
 
+def test_worker_at_max_in_flight_polls_only_while_events_wait() -> None:
+    """Another consumer's ack frees the limit, and sends no notification."""
+    schedule = PollSchedule(random=Random(1), now=0.0)
+    schedule.is_streaming = schedule.trusts_stream = True
+
+    def get_delay(claimable: int) -> float:
+        claim = make_claim(reason="in_flight", claimable=claimable, next_poll_ms=1_000)
+        schedule.claim_succeeded(claim, limit=1, now=0.0)
+        return schedule.due_at()
+
+    assert get_delay(claimable=3) == 1.0
+    assert get_delay(claimable=0) >= 300.0
+
+
 def test_wake_triggers_exactly_one_claim() -> None:
     schedule = PollSchedule(random=Random(1), now=0.0)
     schedule.is_streaming = schedule.trusts_stream = True
