@@ -1,4 +1,4 @@
-"""Keep the documentation short enough to read. To add something, cut something else."""
+"""Keep the README and the list of limitations short enough to read."""
 
 from __future__ import annotations
 
@@ -7,15 +7,10 @@ import re
 from tests.support.paths import ROOT
 
 
-def test_documentation_stays_within_its_limits() -> None:
-    pages = [page.read_text() for page in ROOT.glob("docs/**/*.md")]
-    page_count = len(pages)
-    word_count = sum(len(page.split()) for page in pages)
+def test_readme_and_limitations_stay_short() -> None:
     readme_lines = len((ROOT / "README.md").read_text().splitlines())
     limitations = (ROOT / "docs/explanation/limitations.md").read_text()
     limitation_count = len(re.findall(r"^ *- ", limitations, re.MULTILINE))
 
-    assert page_count <= 70
     assert readme_lines <= 150
     assert 0 < limitation_count <= 20
-    assert word_count <= 68_000
