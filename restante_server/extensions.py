@@ -32,7 +32,7 @@ from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
-from restante.callbacks.challenger import Challenger
+from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.connection import (

@@ -12,9 +12,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from restante.callbacks.delivery import Delivery, DeliveryResult
-from restante.callbacks.relay import DeliverySpan, Tracing, untraced
-from restante.callbacks.scheduler import CallbackLease
+from restante.callbacks.delivery.messages import Delivery, DeliveryResult
+from restante.callbacks.delivery.relay import DeliverySpan, Tracing, untraced
+from restante.callbacks.delivery.scheduler import CallbackLease
 from restante.ids import Prefix, encode_id
 
 if TYPE_CHECKING:

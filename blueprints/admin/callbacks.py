@@ -24,8 +24,8 @@ from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel
 from restante.callbacks import callbacks
-from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
-from restante.callbacks.attempts import list_attempts
+from restante.callbacks.monitoring.attempts import list_attempts
+from restante.callbacks.registration.approval import MAX_REASON_LENGTH, apply_decision
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
 from restante.models.callbacks import CallbackStatus
 from restante.permissions.roles import Permission

@@ -26,10 +26,11 @@ from blueprints.api_common.parsing import idempotency_key
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.audit.entries import Action
 from restante.auth.denials import DeniedRequest
-from restante.callbacks import callbacks, registration
-from restante.callbacks.attempts import list_own_attempts
-from restante.callbacks.challenger import RegistrationKey
+from restante.callbacks import callbacks
 from restante.callbacks.headers import MAX_HEADERS
+from restante.callbacks.monitoring.attempts import list_own_attempts
+from restante.callbacks.registration import manage
+from restante.callbacks.registration.challenger import RegistrationKey
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.ids import Prefix, parse_id
@@ -42,8 +43,8 @@ ACCESS = own_agent(ScopeAction.CALLBACK)
 router = Router(agents, tag="Callbacks", access=ACCESS)
 MAX_PROJECTS = 50
 Projects = Annotated[list[Slug], Field(min_length=1, max_length=MAX_PROJECTS)]
-MaxInFlight = Annotated[int, Field(ge=1, le=registration.MAX_IN_FLIGHT), JSON_INT]
-TimeoutSeconds = Annotated[int, Field(ge=1, le=registration.MAX_TIMEOUT_SECONDS), JSON_INT]
+MaxInFlight = Annotated[int, Field(ge=1, le=manage.MAX_IN_FLIGHT), JSON_INT]
+TimeoutSeconds = Annotated[int, Field(ge=1, le=manage.MAX_TIMEOUT_SECONDS), JSON_INT]
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
@@ -80,12 +81,12 @@ class CreateCallbackRequest(RequestModel):
     max_in_flight: MaxInFlight | None = Field(
         default=None,
         description="The maximum number of deliveries in progress at once. Defaults to "
-        f"{registration.DEFAULT_IN_FLIGHT}.",
+        f"{manage.DEFAULT_IN_FLIGHT}.",
     )
     timeout_seconds: TimeoutSeconds | None = Field(
         default=None,
         description="How long the endpoint may work on one delivery. Defaults to "
-        f"{registration.DEFAULT_TIMEOUT_SECONDS}.",
+        f"{manage.DEFAULT_TIMEOUT_SECONDS}.",
     )
     headers: dict[str, str] | None = Field(
         default=None,
@@ -121,7 +122,7 @@ def check_callback_url(
     session: Session, call: ApiRequest, body: CheckCallbackUrlRequest
 ) -> CheckCallbackUrlResponse:
     """Check a callback URL without resolving or calling it."""
-    registration.check_callback_url(body.url, app_state().challenger.policy)
+    manage.check_callback_url(body.url, app_state().challenger.policy)
     return CheckCallbackUrlResponse(allowed=True)
 
 
@@ -157,12 +158,12 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
     """Register a callback and send its verification challenge."""
     challenger = app_state().challenger
     projects = _authorize_projects(call, body.projects)
-    config = registration.CallbackConfig(
+    config = manage.CallbackConfig(
         _check_url_and_audit(call, body.url),
         CallbackMode(body.mode),
         projects,
-        body.max_in_flight or registration.DEFAULT_IN_FLIGHT,
-        body.timeout_seconds or registration.DEFAULT_TIMEOUT_SECONDS,
+        body.max_in_flight or manage.DEFAULT_IN_FLIGHT,
+        body.timeout_seconds or manage.DEFAULT_TIMEOUT_SECONDS,
         body.headers,
     )
     header_value = idempotency_key(call.http_request)
@@ -225,10 +226,10 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
     """
     state = app_state()
     try:
-        return registration.check_callback_url(url, state.challenger.policy)
+        return manage.check_callback_url(url, state.challenger.policy)
     except CallbackRefused as error:
         caller_id = call.principal.public_id
-        reason, route = registration.describe_url_error(error), describe_route(call.http_request)
+        reason, route = manage.describe_url_error(error), describe_route(call.http_request)
         action = Action.CALLBACK_REGISTER
         state.denials.record(DeniedRequest(call.audit, caller_id, route, reason, action))
         raise
@@ -328,9 +329,9 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
     target = None if body.url is None else _check_url_and_audit(call, body.url)
     policy = app_state().challenger.policy
 
-    def apply_changes(current: CallbackModel) -> registration.CallbackConfig:
-        return registration.CallbackConfig(
-            target or registration.check_callback_url(current.url, policy),
+    def apply_changes(current: CallbackModel) -> manage.CallbackConfig:
+        return manage.CallbackConfig(
+            target or manage.check_callback_url(current.url, policy),
             current.mode if body.mode is None else CallbackMode(body.mode),
             projects if "projects" in body.model_fields_set else current.projects,
             current.max_in_flight if body.max_in_flight is None else body.max_in_flight,
@@ -361,7 +362,7 @@ def rotate_callback_secret(
     """Rotate a callback's secret."""
     reject_idempotency_key(call)
     raw_id, secrets = parse_id(Prefix.CALLBACK, callback_id), app_state().challenger.secrets
-    changed_at = registration.change_secret(
+    changed_at = manage.change_secret(
         session, call.principal, raw_id, secrets, secret=body.secret, audit=call.audit
     )
     return RotateCallbackSecretResponse(callback_id=callback_id, changed_at=changed_at)
@@ -376,7 +377,5 @@ def rotate_callback_secret(
 )
 def delete_callback(session: Session, call: ApiRequest, callback_id: str) -> DeleteCallbackResponse:
     """Remove a callback permanently."""
-    registration.remove(
-        session, call.principal, parse_id(Prefix.CALLBACK, callback_id), audit=call.audit
-    )
+    manage.remove(session, call.principal, parse_id(Prefix.CALLBACK, callback_id), audit=call.audit)
     return DeleteCallbackResponse(callback_id=callback_id, status="removed")

@@ -7,7 +7,6 @@ those do not count.
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 import json
 from collections.abc import Mapping
@@ -15,16 +14,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import insert, select, update
-from sqlalchemy.orm import Session
-
 from restante.callbacks.secrets import compute_challenge_response
 from restante.egress.client import EgressResponse
-from restante.errors import RateLimited
 from restante.ids import Prefix, encode_id, new_id
-from restante.models.callbacks import CallbackChallenge, CallbackHost
-from restante.storage.clock import database_now, format_timestamp
-from restante.storage.transaction import retry_on_duplicate
+from restante.storage.clock import format_timestamp
 from restante.tokens import new_secret
 
 CHALLENGE_TIMEOUT_SECONDS = 5.0
@@ -96,35 +89,3 @@ def check_response(challenge: Challenge, answer: EgressResponse) -> ChallengeFai
     expected = compute_challenge_response(challenge.secret, challenge.token)
     same = hmac.compare_digest(received.encode("utf-8", "surrogatepass"), expected.encode())
     return None if same else ChallengeFailure.SIGNATURE
-
-
-MAX_CHALLENGES_PER_HOST = 10
-HOST_LIMIT_WINDOW = timedelta(hours=1)
-
-
-def count_challenge(
-    session: Session, host: str, *, callback_id: bytes, challenge_id: bytes
-) -> None:
-    """Count a challenge against the host's limit, or raise RateLimited."""
-    host_hash = hashlib.sha256(host.encode()).digest()
-    is_host = CallbackHost.host_hash == host_hash
-    lock = select(CallbackHost.host_hash).where(is_host).with_for_update()
-    if session.scalar(lock) is None:
-        new_host = {"host_hash": host_hash, "challenged_at": database_now(session)}
-        with retry_on_duplicate():
-            session.execute(insert(CallbackHost), new_host)
-    now = database_now(session)  # Read the time after taking the lock.
-    sent_at = CallbackChallenge.sent_at
-    sent = select(sent_at).where(CallbackChallenge.host_hash == host_hash)
-    recent = sent.where(sent_at > now - HOST_LIMIT_WINDOW).order_by(sent_at.desc())
-    sent_times = session.scalars(recent.limit(MAX_CHALLENGES_PER_HOST)).all()
-    if len(sent_times) >= MAX_CHALLENGES_PER_HOST:
-        remaining = sent_times[-1] + HOST_LIMIT_WINDOW - now
-        raise RateLimited(
-            f"The callback's host has reached the limit of {MAX_CHALLENGES_PER_HOST} challenges "
-            "per hour. Retry later.",
-            retry_after_seconds=max(1, round(remaining.total_seconds())),
-        )
-    ids = {"challenge_id": challenge_id, "callback_id": callback_id, "host_hash": host_hash}
-    session.execute(insert(CallbackChallenge).values(**ids, sent_at=now))
-    session.execute(update(CallbackHost).where(is_host).values(challenged_at=now))

@@ -340,7 +340,7 @@ class CallbackAttempt(Resource):
 
 
 class CallbackFailure(Model):
-    """One event that a callback has failed to deliver. See `restante.callbacks.bad_events`."""
+    """One event that a callback has failed to deliver. See `restante.callbacks.delivery.bad_events`."""
 
     __tablename__ = "restante_callback_failure"
 

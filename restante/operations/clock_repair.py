@@ -11,8 +11,8 @@ from typing import Any
 from sqlalchemy import case, delete, exists, func, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.callbacks import delivery
-from restante.callbacks.approval import RECHALLENGE_INTERVAL
+from restante.callbacks.delivery import messages as delivery
+from restante.callbacks.registration.approval import RECHALLENGE_INTERVAL
 from restante.inbox.events import indexes
 from restante.inbox.state import locks, transitions
 from restante.lifecycle import State, Trigger

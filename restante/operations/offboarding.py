@@ -14,7 +14,7 @@ from restante.accounts.clients import get_client, removed_error, revoke_access, 
 from restante.audit.entries import Action
 from restante.auth.signatures.signing_keys import revoke_all_keys
 from restante.bulk.jobs import insert_job
-from restante.callbacks.registration import remove_agent_callbacks
+from restante.callbacks.registration.manage import remove_agent_callbacks
 from restante.coordination.offboarding import release_rooms
 from restante.inbox.state.offboarding import close_inbox
 from restante.lifecycle import RECIPIENT_REMOVED

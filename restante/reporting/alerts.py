@@ -23,7 +23,7 @@ from restante.auth.access import load_claimable_projects
 from restante.auth.ending_logins import list_ending_logins
 from restante.bulk.remaining import list_stopped_jobs
 from restante.callbacks import callbacks
-from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
+from restante.callbacks.monitoring.health import UnhealthyCallbacks, list_unhealthy
 from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
 from restante.inbox.events.indexes import AT_ONCE, select_events

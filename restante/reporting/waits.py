@@ -20,10 +20,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import load_agent
 from restante.auth.access import load_claimable_projects
 from restante.callbacks import callbacks
-from restante.callbacks.scheduler import (
-    list_callback_projects,
-    load_active_agents,
-)
+from restante.callbacks.access import list_callback_projects, load_active_agents
 from restante.ids import Prefix, parse_id
 from restante.inbox.events import indexes, lookup, rows
 from restante.inbox.events.lookup import StoredRow

@@ -19,7 +19,7 @@ from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import get_tenant
 from restante.auth.credentials import rotate_secret
-from restante.callbacks.registration import remove_agent_callbacks
+from restante.callbacks.registration.manage import remove_agent_callbacks
 from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback
 from restante.models.members import Member

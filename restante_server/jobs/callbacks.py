@@ -15,8 +15,8 @@ from threading import Thread
 from typing import TYPE_CHECKING, TypeVar
 
 from restante.auth.server_keys import ServerKeys
-from restante.callbacks import scheduler
-from restante.callbacks.relay import Relay, run_task
+from restante.callbacks.delivery import scheduler
+from restante.callbacks.delivery.relay import Relay, run_task
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.models.auth import KeyPurpose

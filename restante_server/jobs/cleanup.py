@@ -8,7 +8,7 @@ from functools import partial
 from restante.a2a import retention as a2a_retention
 from restante.auth.oauth.refresh_tokens import prune_families
 from restante.bulk import remaining
-from restante.callbacks.registration import prune_callbacks
+from restante.callbacks.registration.manage import prune_callbacks
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.coordination.rooms import prune_rooms
 from restante.inbox.leasing.resume import report_overdue_quarantines

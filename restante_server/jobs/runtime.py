@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from restante.callbacks.relay import Relay
+from restante.callbacks.delivery.relay import Relay
 from restante.inbox.state.timers import DUE_TIMERS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier

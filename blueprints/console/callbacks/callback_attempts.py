@@ -8,9 +8,9 @@ from werkzeug import Response
 
 from blueprints.console.callbacks.callback_health import explain_result
 from blueprints.console.common import current_user, permission_required
-from restante.callbacks.attempts import may_diagnose
-from restante.callbacks.diagnostics import AttemptDetail, read_attempt
-from restante.callbacks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH
+from restante.callbacks.delivery.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH
+from restante.callbacks.monitoring.attempts import may_diagnose
+from restante.callbacks.monitoring.diagnostics import AttemptDetail, read_attempt
 from restante.permissions.roles import Permission
 from restante.reporting.event_labels import load_labels
 

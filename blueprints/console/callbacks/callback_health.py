@@ -9,10 +9,10 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from blueprints.console.common.filters import age, full_stop, plural
-from restante.callbacks.attempts import DeliveryAttempt
 from restante.callbacks.challenge import CHALLENGE_TIMEOUT_SECONDS
-from restante.callbacks.health import WINDOW, Condition, Health
-from restante.callbacks.manual import TEST_TIMEOUT_SECONDS
+from restante.callbacks.monitoring.attempts import DeliveryAttempt
+from restante.callbacks.monitoring.health import WINDOW, Condition, Health
+from restante.callbacks.monitoring.manual import TEST_TIMEOUT_SECONDS
 from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
 
 _WORD = r"(?:[a-z]{1,15}[0-9]{0,2}|[0-9]{1,4})"

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 from blueprints.console.callbacks.callback_health import CAUSES, describe_health
 from blueprints.console.common.filters import age
-from restante.callbacks.health import Condition, Health
+from restante.callbacks.monitoring.health import Condition, Health
 from restante.models.callbacks import AddressClass, CallbackStatus
 
 EXPIRY_WARNING = timedelta(days=14)

@@ -22,12 +22,16 @@ from blueprints.console.common.new_secrets import redirect_with_secret, take_sec
 from blueprints.console.common.responses import render_form_error
 from restante import errors
 from restante.audit.listing import list_entries
-from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision, find_overlapping_callback
-from restante.callbacks.attempts import list_attempts
 from restante.callbacks.callbacks import CallbackTransition, list_for_review, read_callback
-from restante.callbacks.diagnostics import read_attempt
-from restante.callbacks.health import load_health
-from restante.callbacks.manual import PreparedTest, prepare_test, retry_now, send_test
+from restante.callbacks.monitoring.attempts import list_attempts
+from restante.callbacks.monitoring.diagnostics import read_attempt
+from restante.callbacks.monitoring.health import load_health
+from restante.callbacks.monitoring.manual import PreparedTest, prepare_test, retry_now, send_test
+from restante.callbacks.registration.approval import (
+    MAX_REASON_LENGTH,
+    apply_decision,
+    find_overlapping_callback,
+)
 from restante.callbacks.secrets import rotate_secret
 from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status as EventStatus

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from blueprints.console.common import current_user
 from blueprints.console.common.user import is_local_demo
-from restante.callbacks.scheduler import load_active_agents
+from restante.callbacks.access import load_active_agents
 from restante.permissions.scopes import ScopeAction
 from restante_server.app_root import APP_ROOT
 from restante_server.cli.demo import AGENT, shorten_path

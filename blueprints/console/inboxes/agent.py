@@ -21,7 +21,7 @@ from restante.accounts.tenants import load_protocols
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
 from restante.callbacks.callbacks import list_for_review
-from restante.callbacks.health import load_health
+from restante.callbacks.monitoring.health import load_health
 from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound

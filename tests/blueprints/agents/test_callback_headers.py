@@ -9,8 +9,8 @@ import orjson
 import pytest
 from sqlalchemy import select
 
+from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.headers import hide_values
-from restante.callbacks.scheduler import Capacity
 from restante.callbacks.secrets import CallbackSecrets
 from restante.models.callbacks import Callback
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch

@@ -11,10 +11,11 @@ from sqlalchemy.orm import Session
 
 from restante.accounts import caps
 from restante.audit.entries import IN_PROCESS
-from restante.callbacks import delivery, registration
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.registration import CallbackConfig, check_callback_url
-from restante.callbacks.scheduler import Capacity
+from restante.callbacks.delivery import messages as delivery
+from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.registration import manage
+from restante.callbacks.registration.manage import CallbackConfig, check_callback_url
 from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
 from restante.models.callbacks import CallbackMode
@@ -111,7 +112,7 @@ def test_two_approvals_of_one_callback_both_succeed(
         both_checked.wait(20)
         lock_principal(*args)
 
-    monkeypatch.setattr("restante.callbacks.approval.lock_principal", lock_together)
+    monkeypatch.setattr("restante.callbacks.registration.approval.lock_principal", lock_together)
     outcomes = together(*[lambda: hooks.decide(callback, CallbackTransition.APPROVE)] * 2)
     assert not [outcome for outcome in outcomes if isinstance(outcome, Exception)]
 
@@ -132,9 +133,7 @@ def test_registration_locks_the_tenant_before_the_agent(
         stop.wait_until_reached()
         second = Player(
             database,
-            lambda s: registration.register(
-                s, agent, secrets, config, secret=SECRET, audit=IN_PROCESS
-            ),
+            lambda s: manage.register(s, agent, secrets, config, secret=SECRET, audit=IN_PROCESS),
         )
         second.wait_until_blocked()
     first.answer()

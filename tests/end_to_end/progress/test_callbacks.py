@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from restante.callbacks.relay import run_in_order
+from restante.callbacks.delivery.relay import run_in_order
 from restante.egress.errors import FailureCause
 from restante_agent import Delivery, Outage
 from tests.blueprints.support.callbacks import http

@@ -12,12 +12,16 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import ServerKeys
-from restante.callbacks.approval import apply_decision
 from restante.callbacks.callbacks import CallbackTransition, lock_callback
-from restante.callbacks.challenger import Challenger
-from restante.callbacks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, check_callback_url
-from restante.callbacks.relay import Relay
-from restante.callbacks.scheduler import Capacity
+from restante.callbacks.delivery.relay import Relay
+from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.registration.approval import apply_decision
+from restante.callbacks.registration.challenger import Challenger
+from restante.callbacks.registration.manage import (
+    DEFAULT_IN_FLIGHT,
+    CallbackConfig,
+    check_callback_url,
+)
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.policy import Policy

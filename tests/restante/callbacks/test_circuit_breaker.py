@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.callbacks.circuit_breaker import (
+from restante.callbacks.delivery.circuit_breaker import (
     CIRCUIT_TRANSITIONS,
     CircuitEvent,
     is_degraded,

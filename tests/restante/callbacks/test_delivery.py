@@ -10,12 +10,12 @@ import pytest
 from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
-from restante.callbacks import registration
-from restante.callbacks.attempts import end_lease
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.delivery import LeaseEnded, prepare_batch
-from restante.callbacks.open_requests import can_send_more
-from restante.callbacks.scheduler import Capacity, renew_lease
+from restante.callbacks.delivery.messages import LeaseEnded, prepare_batch
+from restante.callbacks.delivery.open_requests import can_send_more
+from restante.callbacks.delivery.scheduler import Capacity, renew_lease
+from restante.callbacks.monitoring.attempts import end_lease
+from restante.callbacks.registration import manage
 from restante.context import Limits
 from restante.egress.errors import FailureCause
 from restante.errors import CallbackConflict
@@ -265,9 +265,7 @@ def test_nothing_is_sent_after_the_lease_ends(
     relay = hooks.relay()
     (turn,) = relay.acquire_leases(Capacity()).leases
     if step is CallbackTransition.REMOVE:
-        hooks.database.run(
-            lambda s: registration.remove(s, inbox.agent, callback.id, audit=IN_PROCESS)
-        )
+        hooks.database.run(lambda s: manage.remove(s, inbox.agent, callback.id, audit=IN_PROCESS))
     else:
         hooks.decide(callback, step)
     assert relay.run_lease(turn) == 0
@@ -317,7 +315,9 @@ def test_events_behind_two_minutes_of_404_are_all_delivered(
     hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool
 ) -> None:
     if shortest_pauses:
-        monkeypatch.setattr("restante.callbacks.attempts.compute_backoff", lambda *_: timedelta(0))
+        monkeypatch.setattr(
+            "restante.callbacks.monitoring.attempts.compute_backoff", lambda *_: timedelta(0)
+        )
     callback = hooks.active(inbox)
     for _ in range(40):
         inbox.publish()

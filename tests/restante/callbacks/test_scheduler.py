@@ -8,11 +8,11 @@ import orjson
 import pytest
 
 from restante.audit.entries import IN_PROCESS
-from restante.callbacks import sending
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.challenger import MAX_CONCURRENT_CHALLENGES
-from restante.callbacks.delivery import prepare_batch
-from restante.callbacks.scheduler import Capacity
+from restante.callbacks.delivery import sending
+from restante.callbacks.delivery.messages import prepare_batch
+from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.errors import ChallengeFailed, Overloaded
 from tests.blueprints.support.callbacks import right
 from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with

@@ -14,9 +14,9 @@ from http_message_signatures import HTTPMessageVerifier, HTTPSignatureKeyResolve
 from joserfc.jwk import OKPKey
 from requests import Request
 
-from restante.callbacks.delivery import classify_status, compute_backoff, parse_retry_after
+from restante.callbacks.delivery.messages import classify_status, compute_backoff, parse_retry_after
+from restante.callbacks.delivery.signing import WebhookKeys, build_signed_headers
 from restante.callbacks.secrets import decode_key
-from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.client import EgressResponse
 from restante.egress.url import parse_url
 from restante.models.callbacks import DeliveryOutcome

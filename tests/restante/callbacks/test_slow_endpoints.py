@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from restante.callbacks.scheduler import Capacity
+from restante.callbacks.delivery.scheduler import Capacity
 from restante.egress.errors import CallFailed, FailureCause
 from restante.storage.clock import database_now
 from restante_server.jobs.callbacks import WebhookJob, start_threads
@@ -77,7 +77,7 @@ class SlowEndpoint:
 @pytest.fixture
 def endpoint(database: TestDatabase, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowEndpoint]:
     for name in ("SLOW_SECONDS", "POLL_SECONDS", "HEAD_START_SECONDS"):
-        monkeypatch.setattr(f"restante.callbacks.window.{name}", 0.02)
+        monkeypatch.setattr(f"restante.callbacks.delivery.window.{name}", 0.02)
     endpoint = SlowEndpoint(database)
     yield endpoint
     for gate in endpoint.gates.values():

@@ -8,7 +8,7 @@ from collections import defaultdict
 import pytest
 from sqlalchemy import Table, func, select
 
-from restante.callbacks.scheduler import Capacity, lease_callbacks
+from restante.callbacks.delivery.scheduler import Capacity, lease_callbacks
 from restante.models import metadata
 from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, InboxEvent
 from restante.models.policies import POLICIES, NotPruned, PrunedBy

@@ -85,7 +85,7 @@ def test_receivers_that_hang_delay_no_other(
 def test_backlog_continues_without_a_pause_after_each_lease(
     hooks: Hooks, database: TestDatabase, service: WebhookJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.callbacks.relay.MAX_DELIVERIES_PER_LEASE", 1)
+    monkeypatch.setattr("restante.callbacks.delivery.relay.MAX_DELIVERIES_PER_LEASE", 1)
     monkeypatch.setattr(service, "next_pause", lambda: 3_600)
     service.due = None  # Otherwise a pause lasts at most a second.
     box = make_tenant(database).agent(verbs=VERBS)

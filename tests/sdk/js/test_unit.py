@@ -11,8 +11,8 @@ import pytest
 from joserfc.jwk import OKPKey
 
 from restante.callbacks.challenge import new_challenge
+from restante.callbacks.delivery.signing import WebhookKeys, build_signed_headers
 from restante.callbacks.secrets import compute_challenge_response
-from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
 from tests.sdk.js.node_tests import CASES, run_cases, with_package
 from tests.support.vectors import rfc9421

@@ -19,9 +19,9 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import IN_PROCESS
-from restante.callbacks import registration
+from restante.callbacks.access import load_active_agents
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.scheduler import load_active_agents
+from restante.callbacks.registration import manage
 from restante.egress.policy import Policy, parse_allowlist
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import Callback, CallbackChallenge
@@ -143,7 +143,7 @@ class Webhooks:
         def apply(session: Session) -> dict[str, int]:
             if step is CallbackTransition.REMOVE:
                 agent = load_active_agents(session, [agent_id])[agent_id]
-                registration.remove(session, agent, webhook.id, audit=IN_PROCESS)
+                manage.remove(session, agent, webhook.id, audit=IN_PROCESS)
             else:
                 hooks.decide_in(session, webhook, step)
             return {encode_id(Prefix.EVENT, row[0]): row[1] for row in session.execute(claimed)}

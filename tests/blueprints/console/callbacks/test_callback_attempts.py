@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.callbacks.excerpts import build_excerpt
+from restante.callbacks.delivery.excerpts import build_excerpt
 from restante.egress.errors import FailureCause
 from restante.models.callbacks import CallbackResponse
 from tests.blueprints.console.support.browser import audit_entries, signed_in

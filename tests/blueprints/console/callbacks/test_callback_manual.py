@@ -13,9 +13,9 @@ import trustme
 from sqlalchemy import update
 from standardwebhooks import Webhook
 
-from restante.callbacks.challenger import Challenger
-from restante.callbacks.manual import BURST
-from restante.callbacks.scheduler import Capacity
+from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.monitoring.manual import BURST
+from restante.callbacks.registration.challenger import Challenger
 from restante.models.callbacks import Callback
 from restante_agent.callbacks import ChallengeResponse, Verifier
 from tests.blueprints.console.support.browser import actions, signed_in

@@ -10,9 +10,9 @@ from typing import Any
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.callbacks.attempts import insert_attempt
-from restante.callbacks.delivery import DeliveryResult, classify_status
-from restante.callbacks.excerpts import store_excerpt
+from restante.callbacks.delivery.excerpts import store_excerpt
+from restante.callbacks.delivery.messages import DeliveryResult, classify_status
+from restante.callbacks.monitoring.attempts import insert_attempt
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.models.callbacks import Callback
 from restante.models.members import Role

@@ -12,7 +12,7 @@ import httpx2
 from flask import Flask, request
 from joserfc.jwk import OKPKey
 
-from restante.callbacks.signing import WebhookKeys, build_signed_headers
+from restante.callbacks.delivery.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
 from restante_agent import Delivery
 from restante_agent.callbacks import Receiver

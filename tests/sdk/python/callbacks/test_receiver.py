@@ -14,8 +14,8 @@ import anyio.lowlevel
 import pytest
 
 from restante.callbacks.challenge import new_challenge
+from restante.callbacks.delivery.signing import standard_signature
 from restante.callbacks.secrets import compute_challenge_response
-from restante.callbacks.signing import standard_signature
 from restante_agent import (
     Ask,
     AskFailed,

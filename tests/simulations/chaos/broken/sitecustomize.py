@@ -159,7 +159,7 @@ BROKEN = {
     "stale_ordering_keys": ("restante.inbox.publishing.publish", stale_ordering_keys),
     "refund_failed_runs": ("restante.inbox.leasing.resume", refund_failed_runs),
     "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),
-    "probe_with_same_event": ("restante.callbacks.bad_events", probe_with_same_event),
+    "probe_with_same_event": ("restante.callbacks.delivery.bad_events", probe_with_same_event),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
     "expire_without_recheck": ("restante.inbox.state.timers", expire_without_recheck),
@@ -172,7 +172,7 @@ def shorten_webhook_waits(delivery: Any) -> None:
     delivery.EVENT_LEASE_SECONDS = 5
     delivery.PAUSES_SECONDS = (1.3,)
     delivery.MAX_BACKOFF = timedelta(seconds=1)
-    sys.modules["restante.callbacks.scheduler"].LEASE_DURATION = timedelta(seconds=5)
+    sys.modules["restante.callbacks.delivery.scheduler"].LEASE_DURATION = timedelta(seconds=5)
 
 
 class PatchingFinder:
@@ -208,4 +208,6 @@ if "FAKETIME" in os.environ:
 if wanted := os.environ.get("CHAOS_BROKEN"):
     sys.meta_path.insert(0, PatchingFinder(*BROKEN[wanted]))
 if "CHAOS_WEBHOOKS" in os.environ:
-    sys.meta_path.insert(0, PatchingFinder("restante.callbacks.delivery", shorten_webhook_waits))
+    sys.meta_path.insert(
+        0, PatchingFinder("restante.callbacks.delivery.messages", shorten_webhook_waits)
+    )

@@ -5,7 +5,7 @@ are locked before the callback's row.
 
 The attempts that the APIs list never include response bodies. All network failures look the same
 and have no duration. Otherwise anyone who controls a DNS name could use callbacks to scan the
-network. `restante.callbacks.diagnostics` has the details that a tenant admin may see.
+network. `restante.callbacks.monitoring.diagnostics` has the details that a tenant admin may see.
 """
 
 from __future__ import annotations
@@ -22,20 +22,21 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action
-from restante.callbacks import bad_events, callbacks
-from restante.callbacks.circuit_breaker import CIRCUIT_TRANSITIONS, CircuitEvent
-from restante.callbacks.delivery import (
+from restante.callbacks import callbacks
+from restante.callbacks.delivery import bad_events
+from restante.callbacks.delivery.circuit_breaker import CIRCUIT_TRANSITIONS, CircuitEvent
+from restante.callbacks.delivery.excerpts import store_excerpt
+from restante.callbacks.delivery.messages import (
     MAX_BACKOFF,
     Delivery,
     DeliveryResult,
     compute_backoff,
     compute_pause,
 )
-from restante.callbacks.excerpts import store_excerpt
-from restante.callbacks.open_requests import renew_events
-from restante.callbacks.outcomes import describe_invalid_outcome
-from restante.callbacks.registration import suspend
-from restante.callbacks.scheduler import IDLE_DELAY, CallbackLease
+from restante.callbacks.delivery.open_requests import renew_events
+from restante.callbacks.delivery.outcomes import describe_invalid_outcome
+from restante.callbacks.delivery.scheduler import IDLE_DELAY, CallbackLease
+from restante.callbacks.suspension import suspend
 from restante.errors import NotFound, StaleClaim, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.events.failures import Failure

@@ -15,12 +15,9 @@ from sqlalchemy import select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.callbacks.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
+from restante.callbacks.access import list_callback_projects, load_active_agents
 from restante.callbacks.callbacks import list_for_review
-from restante.callbacks.scheduler import (
-    list_callback_projects,
-    load_active_agents,
-)
+from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.rows import select_by_event_id
 from restante.lifecycle import State

@@ -9,8 +9,8 @@ only some of them, so neither can starve the others.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeVar
@@ -18,19 +18,13 @@ from typing import Any, Protocol, TypeVar
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.projects import load_projects
-from restante.callbacks import circuit_breaker
-from restante.models.accounts import Client, GrantedScope, PrincipalKind
+from restante.callbacks.access import list_callback_projects, load_active_agents
+from restante.callbacks.delivery import circuit_breaker
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus, Circuit
 from restante.notifications.tailer import SweepResult, sweep_inboxes
-from restante.permissions.principal import CachedProject, Principal
-from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
-from restante.permissions.token_scopes import expand_grants
 from restante.storage.clock import database_now
 from restante.storage.loading import load_detached
 from restante.storage.tenant_status import not_suspended
-
-_DELIVERY_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
 
 MAX_LEASES = 256
 MAX_DEGRADED_LEASES = 192
@@ -107,50 +101,6 @@ class Capacity:
             rank = counts[lease.tenant_id] = counts.get(lease.tenant_id, 0) + 1
             ranked.append((rank, lease))
         return [lease for _, lease in sorted(ranked, key=lambda pair: pair[0])]
-
-
-def list_callback_projects(agent: Principal | None, hook: Callback) -> tuple[CachedProject, ...]:
-    """Return the callback's projects in which its agent has the scopes that its mode needs.
-
-    An agent that is not active is passed as None, and has no projects.
-    """
-    if agent is None:
-        return ()
-    reachable = set(agent.allowed_projects(ScopeAction.CLAIM))
-    if hook.mode is CallbackMode.NOTIFY:
-        reachable.update(agent.allowed_projects(ScopeAction.READ))
-    return tuple(
-        project
-        for project in agent.allowed_projects(ScopeAction.CALLBACK)
-        if project in reachable and (hook.projects is None or project.slug in hook.projects)
-    )
-
-
-def load_active_agents(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Principal]:
-    """Return those of the agents that are active, with the granted scopes that callbacks use."""
-    if not agent_ids:
-        return {}
-    values = {"ids": sorted(agent_ids)}
-    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
-    for row in session.execute(_GRANTS, values):
-        scope = parse_scope(row.scope)
-        if isinstance(scope, ProjectScope) and scope.action in _DELIVERY_ACTIONS:
-            grants[row.principal_id].add(scope)
-    rows = session.execute(_ACTIVE_AGENTS, values).all()
-    projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
-    return {
-        row.principal_id: Principal(
-            row.tenant_id,
-            PrincipalKind.AGENT,
-            row.principal_id,
-            row.name,
-            frozenset(expand_grants(grants[row.principal_id], projects[row.tenant_id])),
-            projects[row.tenant_id],
-            row.default_project,
-            answered_by_people=bool(row.answered_by_people),
-        )
-        for row in rows
-    }
 
 
 LEASE_DURATION = timedelta(seconds=60)
@@ -290,16 +240,6 @@ _LOCK_DUE = (
     .with_for_update(skip_locked=True)
 )
 _CALLBACKS_BY_ID = select(Callback).where(Callback.callback_id.in_(_IDS)).order_by(Callback.due_at)
-_GRANTS = select(GrantedScope.principal_id, GrantedScope.scope).where(
-    GrantedScope.principal_id.in_(_IDS)
-)
-_ACTIVE_AGENTS = select(
-    Client.principal_id,
-    Client.tenant_id,
-    Client.name,
-    Client.default_project,
-    Client.answered_by_people,
-).where(Client.principal_id.in_(_IDS), Client.status == "active")
 _LEASED = select(Callback).where(
     Callback.callback_id == bindparam("callback"),
     Callback.lease_generation == bindparam("generation"),

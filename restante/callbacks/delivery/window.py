@@ -16,8 +16,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass
 
-from restante.callbacks.circuit_breaker import SLOW_SECONDS
-from restante.callbacks.delivery import Delivery
+from restante.callbacks.delivery.circuit_breaker import SLOW_SECONDS
+from restante.callbacks.delivery.messages import Delivery
 
 MAX_BATCH_SIZE = 8
 """Doubling stops at this size. Challenges can widen the window further, up to `max_in_flight`."""

@@ -17,12 +17,12 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import callbacks
-from restante.callbacks.attempts import insert_attempt
-from restante.callbacks.excerpts import store_excerpt
-from restante.callbacks.health import event_ids_of, latest_failures, load_recent_attempts
+from restante.callbacks.delivery.excerpts import store_excerpt
+from restante.callbacks.delivery.sending import send_signed
+from restante.callbacks.delivery.signing import Message, WebhookKeys
+from restante.callbacks.monitoring.attempts import insert_attempt
+from restante.callbacks.monitoring.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.callbacks.secrets import CallbackSecrets
-from restante.callbacks.sending import send_signed
-from restante.callbacks.signing import Message, WebhookKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
 from restante.ids import Prefix, encode_id, new_id, parse_id

@@ -22,13 +22,10 @@ from sqlalchemy.orm import Session
 from restante.accounts.throttle import refund_claim
 from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
-from restante.callbacks import scheduler
-from restante.callbacks.approval import CHALLENGE_RETRY_DELAY, record_challenge
-from restante.callbacks.attempts import end_lease, record_attempt, record_shutdown, release_event
-from restante.callbacks.bad_events import is_backlog_failing
 from restante.callbacks.challenge import ChallengeFailure, new_challenge
-from restante.callbacks.challenger import Challenger
-from restante.callbacks.delivery import (
+from restante.callbacks.delivery import scheduler
+from restante.callbacks.delivery.bad_events import is_backlog_failing
+from restante.callbacks.delivery.messages import (
     EMPTY_BATCH,
     POSITIONS_PER_LEASE,
     Delivery,
@@ -38,13 +35,21 @@ from restante.callbacks.delivery import (
     count_in_flight,
     prepare_batch,
 )
+from restante.callbacks.delivery.open_requests import can_send_more, renew_leases
+from restante.callbacks.delivery.outcomes import OutcomeReader
+from restante.callbacks.delivery.sending import send_signed
+from restante.callbacks.delivery.window import DeliveryWindow, FinishedRequest
 from restante.callbacks.headers import hide_values
-from restante.callbacks.open_requests import can_send_more, renew_leases
-from restante.callbacks.outcomes import OutcomeReader
-from restante.callbacks.registration import restart_challenge
+from restante.callbacks.monitoring.attempts import (
+    end_lease,
+    record_attempt,
+    record_shutdown,
+    release_event,
+)
+from restante.callbacks.registration.approval import CHALLENGE_RETRY_DELAY, record_challenge
+from restante.callbacks.registration.challenger import Challenger
+from restante.callbacks.registration.manage import restart_challenge
 from restante.callbacks.secrets import CallbackSecrets
-from restante.callbacks.sending import send_signed
-from restante.callbacks.window import DeliveryWindow, FinishedRequest
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, NotFound, OutcomeUnknown, Overloaded, RateLimited
 from restante.models.callbacks import Callback, DeliveryOutcome

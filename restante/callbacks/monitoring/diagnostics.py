@@ -15,8 +15,8 @@ from sqlalchemy.orm import Session, undefer
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
-from restante.callbacks.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.callbacks.callbacks import get_callback
+from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.ids import Prefix, encode_id, parse_id
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackResponse
 from restante.models.types import AnySelect

@@ -1,7 +1,7 @@
 """Prepare deliveries, classify responses and compute the backoff after failures.
 
 The claim's transaction commits first, and then posted with no transaction open.
-`restante.callbacks.attempts` records the results. If a relay dies in between, the events' leases
+`restante.callbacks.monitoring.attempts` records the results. If a relay dies in between, the events' leases
 expire and they are delivered again with the same `webhook-id`. The events' rows are locked before
 the callback's row.
 """
@@ -22,17 +22,12 @@ from sqlalchemy import func
 from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
-from restante.callbacks.bad_events import EventChooser, Evidence
-from restante.callbacks.outcomes import HandlerOutcome
-from restante.callbacks.scheduler import (
-    CallbackLease,
-    find_leased_callback,
-    is_current,
-    list_callback_projects,
-    load_active_agents,
-)
+from restante.callbacks.access import list_callback_projects, load_active_agents
+from restante.callbacks.delivery.bad_events import EventChooser, Evidence
+from restante.callbacks.delivery.outcomes import HandlerOutcome
+from restante.callbacks.delivery.scheduler import CallbackLease, find_leased_callback, is_current
+from restante.callbacks.delivery.signing import Message, WebhookKeys
 from restante.callbacks.secrets import CallbackSecrets
-from restante.callbacks.signing import Message, WebhookKeys
 from restante.context import context
 from restante.egress.client import EgressResponse
 from restante.ids import Prefix, parse_id

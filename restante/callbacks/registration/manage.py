@@ -1,9 +1,7 @@
-"""Register, change, suspend and remove callbacks, within the caller's transaction.
+"""Register, change and remove callbacks, within the caller's transaction.
 
 An operation that needs a challenge counts it against the host's limit and returns it. The caller
-commits before posting the challenge, and `restante.callbacks.approval` records the result.
-
-A suspension drops no events: undelivered events stay in the inbox for the agent to claim.
+commits before posting the challenge, and `restante.callbacks.registration.approval` records the result.
 """
 
 from __future__ import annotations
@@ -13,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
-import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -22,19 +19,16 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.callbacks import callbacks
 from restante.callbacks.callbacks import status_after
-from restante.callbacks.challenge import Challenge, count_challenge, new_challenge
+from restante.callbacks.challenge import Challenge, new_challenge
 from restante.callbacks.headers import check_headers
-from restante.callbacks.refusals import explain_refused_url
-from restante.callbacks.scheduler import (
-    load_active_agents,
-)
+from restante.callbacks.registration.host_limit import count_challenge
+from restante.callbacks.registration.refusals import explain_refused_url
 from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_secrets
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused, NotFound
 from restante.ids import new_id
-from restante.inbox.state.reports import SERVER_PRODUCER, append_before_commit, build_server_event
 from restante.models.callbacks import (
     Callback,
     CallbackAttempt,
@@ -42,9 +36,8 @@ from restante.models.callbacks import (
     CallbackMode,
     CallbackStatus,
 )
-from restante.permissions.principal import CachedProject, Principal
-from restante.permissions.scopes import ScopeAction
-from restante.storage.clock import database_now, format_timestamp
+from restante.permissions.principal import Principal
+from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
 from restante.storage.prune import prune_by_id, retention_cutoff
 from restante.storage.tenant_status import not_suspended
@@ -290,60 +283,3 @@ def _describe_config(config: CallbackConfig) -> str:
     """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
     text = f"mode {config.mode}, host {config.target.authority}"
     return f"{text}, gateway headers: {len(config.headers)}" if config.headers else text
-
-
-SUSPENDED_EVENT_TYPE = "callback_suspended"
-
-
-def suspend(session: Session, hook: Callback, reason: str, now: datetime) -> None:
-    """Suspend a locked callback, and notify its agent.
-
-    The agent gets an event in the same transaction, if it is active and may read or claim in a
-    project.
-    """
-    callbacks.change_status(hook, callbacks.CallbackTransition.SUSPEND, now)
-    hook.status_reason, hook.suspended_at = reason, now
-    session.flush()
-    project = _choose_notice_project(session, hook)
-    if project is not None:
-        _append_suspension_event(session, hook, project, reason, now)
-
-
-def _choose_notice_project(session: Session, hook: Callback) -> CachedProject | None:
-    """Choose a project that the agent can read, preferring the callback's own projects."""
-    agent = load_active_agents(session, [hook.agent_id]).get(hook.agent_id)
-    if agent is None:
-        return None
-    actions = (ScopeAction.CLAIM, ScopeAction.READ)
-    readable = {p.slug: p for action in actions for p in agent.allowed_projects(action)}
-    slugs = sorted(readable, key=lambda slug: (slug not in (hook.projects or readable), slug))
-    return readable[slugs[0]] if slugs else None
-
-
-def _append_suspension_event(
-    session: Session, hook: Callback, project: CachedProject, reason: str, now: datetime
-) -> None:
-    envelope = {
-        "project": project.slug,
-        "type": SUSPENDED_EVENT_TYPE,
-        "priority": 0,
-        "correlation_id": None,
-        "causation_id": None,
-        "hops": 0,
-        "reply_to": None,
-        "ordering_key": None,
-        "producer": SERVER_PRODUCER,
-        "created_at": format_timestamp(now),
-        "corrects": None,
-        "traceparent": None,
-    }
-    payload = {
-        "type": SUSPENDED_EVENT_TYPE,
-        "callback_id": hook.public_id,
-        "mode": hook.mode,
-        "reason": reason,
-        "at": format_timestamp(now),
-    }
-    body = orjson.dumps(payload)
-    event = build_server_event(session, hook.agent_id, project.id, envelope, body, now)
-    append_before_commit(session, event)

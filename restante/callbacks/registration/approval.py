@@ -27,8 +27,9 @@ from restante.callbacks.callbacks import (
     select_callbacks,
     status_after,
 )
-from restante.callbacks.challenge import HOST_LIMIT_WINDOW, Challenge, ChallengeFailure
-from restante.callbacks.registration import suspend
+from restante.callbacks.challenge import Challenge, ChallengeFailure
+from restante.callbacks.registration.host_limit import HOST_LIMIT_WINDOW
+from restante.callbacks.suspension import suspend
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.models.callbacks import (
     Callback,

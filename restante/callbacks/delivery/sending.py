@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from restante.callbacks import delivery
-from restante.callbacks.challenger import classify_egress_error, describe_egress_error
+from restante.callbacks.delivery import messages as delivery
+from restante.callbacks.delivery.outcomes import ENVELOPE_BYTES, OUTCOME_HEADER, OutcomeReader
+from restante.callbacks.delivery.signing import Message, build_signed_headers
 from restante.callbacks.headers import hide_values
-from restante.callbacks.outcomes import ENVELOPE_BYTES, OUTCOME_HEADER, OutcomeReader
-from restante.callbacks.signing import Message, build_signed_headers
+from restante.callbacks.registration.challenger import classify_egress_error, describe_egress_error
 from restante.egress.client import Egress, EgressResponse, LargerBody
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url

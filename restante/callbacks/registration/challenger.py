@@ -17,7 +17,6 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import AuditContext
-from restante.callbacks import approval, refusals, registration
 from restante.callbacks.callbacks import CallbackTransition, get_callback, lock_callback
 from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
@@ -25,7 +24,8 @@ from restante.callbacks.challenge import (
     ChallengeFailure,
     check_response,
 )
-from restante.callbacks.delivery import classify_status
+from restante.callbacks.delivery.messages import classify_status
+from restante.callbacks.registration import approval, manage, refusals
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
@@ -87,7 +87,7 @@ class Challenger:
     def register(
         self,
         agent: Principal,
-        config: registration.CallbackConfig,
+        config: manage.CallbackConfig,
         *,
         secret: str,
         audit: AuditContext,
@@ -100,7 +100,7 @@ class Challenger:
 
         Raises:
             ChallengeFailed: The challenge failed. The callback exists and can be challenged again.
-            CallbackConflict, RateLimited, ValidationFailed: See `registration.register`.
+            CallbackConflict, RateLimited, ValidationFailed: See `manage.register`.
         """
 
         def begin(session: Session) -> Challenge | Callback:
@@ -108,7 +108,7 @@ class Challenger:
                 stored_id = replay_or_reserve(session, agent, key.key, key.request_hash)
                 if stored_id is not None:
                     return _replay_registration(session, agent, stored_id)
-            pending = registration.register(
+            pending = manage.register(
                 session, agent, self.secrets, config, secret=secret, audit=audit
             )
             if key is not None:
@@ -125,7 +125,7 @@ class Challenger:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
         with self.acquire_slot(agent.tenant_id, agent.id):
             challenge = self.database.run(
-                lambda s: registration.restart_challenge(
+                lambda s: manage.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
                 )
             )
@@ -137,7 +137,7 @@ class Challenger:
         def begin(session: Session) -> Challenge:
             admin.require(Permission.CALLBACKS_WRITE)
             hook = get_callback(session, admin.tenant_id, public_id)
-            return registration.restart_challenge(
+            return manage.restart_challenge(
                 session, admin.tenant_id, hook.id, self.secrets, agent_id=None
             )
 
@@ -148,7 +148,7 @@ class Challenger:
         self,
         agent: Principal,
         public_id: str,
-        build_config: Callable[[Callback], registration.CallbackConfig],
+        build_config: Callable[[Callback], manage.CallbackConfig],
         *,
         audit: AuditContext,
     ) -> Callback:
@@ -160,7 +160,7 @@ class Challenger:
 
         def begin(session: Session) -> Challenge | Callback:
             hook = get_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
-            pending = registration.change(
+            pending = manage.change(
                 session, agent, hook.id, self.secrets, build_config(hook), audit=audit
             )
             return pending or lock_callback(session, agent.tenant_id, hook.id)
@@ -235,7 +235,7 @@ class Challenger:
             ChallengeFailed: The host does not resolve, or its addresses are not allowed.
         """
         started = self.clock()
-        registration.check_callback_url(url, self.policy)
+        manage.check_callback_url(url, self.policy)
         try:
             self.egress.check(url, tenant_id=tenant_id)
         except (EgressRefused, CallFailed) as error:

@@ -11,8 +11,9 @@ from datetime import timedelta
 
 from sqlalchemy.orm import Session
 
-from restante.callbacks import delivery, scheduler
-from restante.callbacks.delivery import Delivery
+from restante.callbacks.delivery import messages as delivery
+from restante.callbacks.delivery import scheduler
+from restante.callbacks.delivery.messages import Delivery
 from restante.inbox.events.rows import select_by_event_id
 from restante.inbox.leasing.settle import Renew, settle_many
 from restante.lifecycle import State
