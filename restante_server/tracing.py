@@ -12,14 +12,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from restante.callbacks.delivery.messages import Delivery, DeliveryResult
-from restante.callbacks.delivery.relay import DeliverySpan, Tracing, untraced
-from restante.callbacks.delivery.scheduler import CallbackLease
+from restante.callbacks.delivery.requests import Request
+from restante.callbacks.delivery.sender import Tracing, untraced
 from restante.ids import Prefix, encode_id
+from restante.models.callbacks import Callback
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
-    from opentelemetry.trace import Span
 
 
 ENDPOINT_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
@@ -70,11 +69,11 @@ def flush_spans(provider: TracerProvider) -> None:
 
 
 def make_delivery_tracing(provider: TracerProvider | None) -> Tracing:
-    """Return the relay's tracing hook. Without a provider, OpenTelemetry is not imported."""
+    """Return the callbacks' tracing hook. Without a provider, OpenTelemetry is not imported."""
     if provider is None:
         return untraced
     from opentelemetry.context import Context  # noqa: PLC0415 - Optional.
-    from opentelemetry.trace import SpanKind, set_span_in_context  # noqa: PLC0415 - Optional.
+    from opentelemetry.trace import SpanKind, StatusCode, set_span_in_context  # noqa: PLC0415 - Optional.
     from opentelemetry.trace.propagation.tracecontext import (  # noqa: PLC0415 - Optional.
         TraceContextTextMapPropagator,
     )
@@ -83,44 +82,33 @@ def make_delivery_tracing(provider: TracerProvider | None) -> Tracing:
     propagator = TraceContextTextMapPropagator()
 
     @contextmanager
-    def traced(lease: CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]:
-        callback = lease.callback
+    def traced(callback: Callback, request: Request) -> Iterator[str | None]:
+        traceparent = request.event.traceparent if request.event else None
         span = tracer.start_span(
             f"callback {callback.mode.value}",
-            context=propagator.extract({"traceparent": delivery.traceparent or ""}, Context()),
+            context=propagator.extract({"traceparent": traceparent or ""}, Context()),
             kind=SpanKind.CLIENT,
             attributes={
                 "http.request.method": "POST",
                 "messaging.system": "restante",
-                "messaging.message.id": delivery.message_id,
+                "messaging.message.id": request.message.message_id,
                 "restante.tenant": encode_id(Prefix.TENANT, callback.tenant_id),
-                "restante.agent": delivery.agent.public_id,
+                "restante.agent": request.agent.public_id,
                 "restante.callback": callback.public_id,
-                "restante.attempt": delivery.attempt,
+                "restante.attempt": request.event.attempt if request.event else 1,
             },
         )
         headers: dict[str, str] = {}
         propagator.inject(headers, set_span_in_context(span, Context()))
         try:
-            yield _TracedAttempt(span, headers.get("traceparent", delivery.traceparent))
+            yield headers.get("traceparent", traceparent)
         finally:
+            if ending := request.ending:
+                span.set_attribute("restante.outcome", ending.decision.outcome.value)
+                if ending.reply.status is not None:
+                    span.set_attribute("http.response.status_code", ending.reply.status)
+                if not ending.decision.outcome.is_success:
+                    span.set_status(StatusCode.ERROR)
             span.end()
 
     return traced
-
-
-class _TracedAttempt:
-    """A traced delivery. Its `traceparent` is sent to the receiver, which continues the trace."""
-
-    def __init__(self, span: Span, traceparent: str | None) -> None:
-        self._span = span
-        self.traceparent = traceparent
-
-    def record_result(self, result: DeliveryResult) -> None:
-        from opentelemetry.trace import StatusCode  # noqa: PLC0415 - Optional.
-
-        self._span.set_attribute("restante.outcome", result.outcome.value)
-        if result.status is not None:
-            self._span.set_attribute("http.response.status_code", result.status)
-        if not result.outcome.is_success:
-            self._span.set_status(StatusCode.ERROR)

@@ -41,17 +41,19 @@ class Callback(responses.ResponseModel):
         description="When the callback last passed a challenge."
     )
     approved_at: responses.UtcTimestamp | None
-    failures: int = Field(description="The number of consecutive failed deliveries.")
+    failures: int = Field(
+        description="How often in a row the callback has had to wait, because of an outage or a 429."
+    )
     failing_since: responses.UtcTimestamp | None = Field(
         description="When the current series of failures began."
     )
     circuit: Literal["closed", "open", "half_open"] = Field(
         description="The state of the circuit breaker. `closed`: deliveries are sent normally. "
-        "`open`: deliveries are paused after a failure. `half_open`: the server sends one "
-        "trial delivery."
+        "`open`: deliveries are paused until the endpoint passes a challenge. `half_open`: it has "
+        "passed, and has not answered a delivery yet."
     )
     next_try_at: responses.UtcTimestamp | None = Field(
-        description="The latest time at which the server will try again after a failure."
+        description="When the callback's wait after a failure ends."
     )
     suspended_at: responses.UtcTimestamp | None
     delivered_at: responses.UtcTimestamp | None = Field(
@@ -126,9 +128,8 @@ class CallbackAttempt(responses.ResponseModel):
     outcome: Literal["delivered", "accepted", "released", "gone", "refused", "failed"] = Field(
         description="`delivered`: the delivery succeeded. `accepted`: the receiver returned 202 "
         "and will settle the event itself. `released`: it returned the event without an error. "
-        "`gone`: it returned 410. `refused`: it returned 400, "
-        "409, 413 or 422, or it is up and fails for this event. That uses one of the event's attempts. "
-        "`failed`: it returned another status or did not respond, which counts only against the callback."
+        "`gone`: it returned 410. `refused`: the request failed or timed out, and used one of the "
+        "event's attempts. `failed`: the endpoint was unavailable, which used no attempt."
     )
     status: int | None = Field(
         description="The HTTP status of the response, or null if there was no response."
@@ -173,7 +174,7 @@ def attempts_endpoint(router: Router, access: Access, summary: str) -> Endpoint:
         access=access,
         summary=summary,
         description="Returns a callback's delivery attempts, newest first. Attempts are kept for the event "
-        "retention period. Response bodies are not included, and every network error appears as "
-        "`failed` with no duration.",
+        "retention period. Response bodies are not included, and a network error has no "
+        "status and no duration.",
         response_examples={"basic": ATTEMPTS_EXAMPLE},
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import bindparam, case, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
@@ -38,11 +38,11 @@ def save_throttle(session: Session, agent_id: bytes, throttle: Throttle) -> None
     _SAVE.defer(session, {"agent": agent_id, "claimed": throttle.claimed, "end": throttle.ends_at})
 
 
-def refund_claim(session: Session, agent_id: bytes) -> None:
-    """Take back one claim that caused no work. Run this in a transaction of its own."""
+def refund_claims(session: Session, agent_id: bytes, count: int) -> None:
+    """Take back claims that caused no work. Like a claim, this must follow any settlements."""
     has_claims = Client.principal_id == agent_id, Client.claims_in_hour > 0
-    statement = update(Client).where(*has_claims).values(claims_in_hour=Client.claims_in_hour - 1)
-    session.execute(statement)
+    remaining = case((Client.claims_in_hour > count, Client.claims_in_hour - count), else_=0)
+    session.execute(update(Client).where(*has_claims).values(claims_in_hour=remaining))
 
 
 def end_hours(session: Session, *, limit: int) -> int:

@@ -194,11 +194,7 @@ _COUNT_PENDING = select_count(_PENDING.limit(COUNT_CAP + 1))
 
 _IS_FAILING = and_(
     Callback.status == CallbackStatus.ACTIVE,
-    or_(
-        Callback.failures > 0,
-        Callback.rejections > 0,
-        Callback.challenge_reason.is_not(None),
-    ),
+    or_(Callback.failures > 0, Callback.challenge_reason.is_not(None)),
 )
 
 
@@ -217,7 +213,7 @@ def list_for_review(
 
     Args:
         include_pending: Whether to include callbacks that are waiting for approval.
-        failing: Whether to list only active callbacks whose last delivery or challenge failed.
+        failing: Whether to list only active callbacks whose endpoint or last challenge failed.
 
     Raises:
         PageTokenInvalid: `token` does not belong to this query.

@@ -33,11 +33,11 @@ from restante.egress.connection import (
     Connect,
     Connection,
     Deadline,
-    RequestGroup,
     Resolver,
 )
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import MAX_RESPONSE_BYTES, Policy, Purpose, check_addresses, check_url
+from restante.egress.pool import ConnectionPool, OpenConnection
 from restante.egress.url import Target
 from restante.errors import RestanteError
 
@@ -45,6 +45,7 @@ log = logging.getLogger("restante.egress")
 
 TOTAL_SECONDS = 10.0
 MAX_ADDRESSES_TRIED = 4
+MAX_ROUND_TRIP_SECONDS = 1.0
 MAX_OVERHEAD_BYTES = 64 * 1024
 """The number of bytes that headers and chunk framing may add to the body limit."""
 MAX_HEADERS = 100
@@ -164,8 +165,9 @@ def encode_request(
     *,
     headers: Mapping[str, str],
     body: bytes | None,
+    keep_alive: bool,
 ) -> bytes:
-    """Return the bytes of a request that closes the connection after its response.
+    """Return the bytes of a request.
 
     Raises:
         ValueError: The method or a header is invalid, or a header is reserved. The message
@@ -179,7 +181,9 @@ def encode_request(
         header_list.append((name, value))
     if body is not None:
         header_list.append(("Content-Length", str(len(body))))
-    header_list += [("Accept-Encoding", "identity"), ("Connection", "close")]
+    header_list.append(("Accept-Encoding", "identity"))
+    if not keep_alive:
+        header_list.append(("Connection", "close"))
     try:
         request = h11.Request(method=method, target=target.path, headers=header_list)
     except (h11.LocalProtocolError, UnicodeError):
@@ -231,6 +235,9 @@ class Egress:
     clock: Clock = time.monotonic
     before_wait: Callable[[], None] = lambda: None
 
+    def __post_init__(self) -> None:
+        self.pool = ConnectionPool(self.clock)
+
     def check(
         self,
         url: str,
@@ -259,9 +266,9 @@ class Egress:
         """
         deadline = Deadline(TOTAL_SECONDS, self.clock)
         route = self._resolve_route(url, purpose, deadline, SERVER)
-        address, connection = self._open_connection(route, deadline)
-        connection.close()
-        return address
+        opened = self._open_connection(route, deadline)
+        opened.connection.close()
+        return opened.address
 
     def send(
         self,
@@ -273,7 +280,7 @@ class Egress:
         purpose: Purpose = Purpose.CALLBACK,
         total_seconds: float = TOTAL_SECONDS,
         response_seconds: float | None = None,
-        group: RequestGroup | None = None,
+        keep_for: bytes | None = None,
         larger_body: LargerBody | None = None,
         before_send: Callable[[], None] | None = None,
         tenant_id: bytes = SERVER,
@@ -289,10 +296,10 @@ class Egress:
             total_seconds: The deadline for the lookup, connection, request and response together.
             response_seconds: A separate deadline for the request and the response. `total_seconds`
                 then covers only the lookup and the connection.
-            group: The requests whose answers restart `response_seconds`.
+            keep_for: An owner's id, to share connections among its requests to this URL.
             larger_body: An exception to the purpose's limit on the response body.
-            before_send: Called after connecting. If it raises an exception, the request is not
-                sent. Its duration does not count against the deadline.
+            before_send: Called after opening a new connection. If it raises an exception, the
+                request is not sent. Its duration does not count against the deadline.
             tenant_id: The tenant whose share of the DNS lookup threads is used.
 
         Raises:
@@ -300,41 +307,76 @@ class Egress:
             CallFailed: The lookup, the connection or the exchange failed.
             ValueError: The method or a header is not allowed.
         """
-        started_at = self.clock()
-        deadline = Deadline(total_seconds, self.clock)
+        started_at, http = self.clock(), new_http_state()
         with _wrap_unexpected_errors():
-            route = self._resolve_route(url, purpose, deadline, tenant_id)
+            target = check_url(url, self.policy, purpose=purpose)
         all_headers = {"User-Agent": f"Restante/{__version__}", **headers}
-        http = new_http_state()
-        message = encode_request(http, method, route.target, headers=all_headers, body=body)
-        with _wrap_unexpected_errors():
-            address, connection = self._open_connection(route, deadline)
-        try:
+        message = encode_request(
+            http, method, target, headers=all_headers, body=body, keep_alive=keep_for is not None
+        )
+        opened = self.pool.take((keep_for, url)) if keep_for else None
+        if opened is None or not self._try_kept(
+            opened, http, message, response_seconds or total_seconds
+        ):
+            deadline = Deadline(total_seconds, self.clock)
+            with _wrap_unexpected_errors():
+                route = self._resolve_route(url, purpose, deadline, tenant_id)
+                opened = self._open_connection(route, deadline)
             if before_send is not None:
                 hook_started_at = self.clock()
-                before_send()
+                with _close_on_error(opened.connection):
+                    before_send()
                 hook_seconds = self.clock() - hook_started_at
                 deadline.extend(hook_seconds)
                 started_at += hook_seconds
             if response_seconds is not None:
-                deadline.restart(response_seconds, group)
-            with _wrap_unexpected_errors():
-                connection.send(message)
-                response = read_response(
-                    http,
-                    connection,
-                    method=method,
-                    limit=MAX_RESPONSE_BYTES[purpose],
-                    larger=larger_body,
-                )
-        finally:
+                deadline.restart(response_seconds)
+            with _exchanging(opened.connection):
+                opened.connection.send(message)
+        connection, limit = opened.connection, MAX_RESPONSE_BYTES[purpose]
+        with _exchanging(connection):
+            response = read_response(
+                http, connection, method=method, limit=limit, larger=larger_body
+            )
+        if keep_for and _is_reusable(http):
+            self.pool.put((keep_for, url), opened)
+        else:
             connection.close()
         return EgressResponse(
             **asdict(response),
-            address=address,
+            address=opened.address,
             certificate=connection.certificate,
             seconds=self.clock() - started_at,
         )
+
+    def _try_kept(
+        self, opened: OpenConnection, http: h11.Connection, message: bytes, seconds: float
+    ) -> bool:
+        """Send a request on a kept connection, and pass the start of the response to `http`.
+
+        A server may close an idle connection while a request is on its way. Its system then answers
+        the unread request with a reset (RFC 9112 section 9.6). A server that has read the request
+        and then dies closes without one, and that request must not be repeated.
+
+        Returns:
+            False if the server has not read the request, so that it needs a new connection.
+        """
+        connection, sent_at = opened.connection, self.clock()
+        opened.deadline.restart(seconds)
+        with _exchanging(connection):
+            failure = CallFailed(FailureCause.PROTOCOL, "the remote server closed the connection")
+            try:
+                connection.send(message)
+                if data := connection.receive():
+                    http.receive_data(data)
+                    return True
+            except CallFailed as error:
+                failure = error
+            is_immediate = self.clock() - sent_at < MAX_ROUND_TRIP_SECONDS
+            if not (is_immediate and connection.was_reset(opened.connect_seconds)):
+                raise failure
+        connection.close()
+        return False
 
     def _resolve_route(
         self, url: str, purpose: Purpose, deadline: Deadline, tenant_id: bytes
@@ -348,19 +390,46 @@ class Egress:
         )
         return CheckedRoute(target, check_addresses(target, resolved, self.policy, purpose=purpose))
 
-    def _open_connection(
-        self, route: CheckedRoute, deadline: Deadline
-    ) -> tuple[Address, Connection]:
+    def _open_connection(self, route: CheckedRoute, deadline: Deadline) -> OpenConnection:
         """Connect to the first of the route's addresses that accepts a connection."""
         last_error = CallFailed(FailureCause.CONNECT, "the host has no IP address to connect to")
         for address in route.addresses[:MAX_ADDRESSES_TRIED]:
+            started_at = self.clock()
             try:
-                return address, self.connect(address, route.target, deadline)
+                connection = self.connect(address, route.target, deadline)
+                return OpenConnection(
+                    connection, address, deadline, started_at, self.clock() - started_at
+                )
             except CallFailed as error:
                 if error.cause is not FailureCause.CONNECT:
                     raise
                 last_error = error
         raise last_error
+
+
+def _is_reusable(http: h11.Connection) -> bool:
+    """Return whether the response has ended, allows another request, and has no bytes after it."""
+    return http.their_state is h11.DONE and http.trailing_data == (b"", False)
+
+
+@contextmanager
+def _close_on_error(connection: Connection) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        connection.close()
+        raise
+
+
+@contextmanager
+def _exchanging(connection: Connection) -> Iterator[None]:
+    """Close the connection if the block fails, and mark the error as that of a sent request."""
+    try:
+        with _close_on_error(connection), _wrap_unexpected_errors():
+            yield
+    except CallFailed as error:
+        error.was_sent = True
+        raise
 
 
 @contextmanager

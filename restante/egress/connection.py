@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, Protocol, TypeVar
 
 from restante.egress.addresses import Address, parse_address
@@ -48,16 +48,6 @@ Lookup = Callable[..., list[tuple[Any, ...]]]
 Clock = Callable[[], float]
 
 
-@dataclass(slots=True)
-class RequestGroup:
-    """Requests that are sent to one server at once, and when the latest of them was answered.
-
-    A server with one thread works on them in turn, so each gets its time after that answer.
-    """
-
-    answered_at: float = -math.inf
-
-
 class Deadline:
     """The time limit that a request's lookup, connection and exchange share. `clock` must be monotonic."""
 
@@ -71,7 +61,7 @@ class Deadline:
         Raises:
             CallFailed: The deadline has passed.
         """
-        remaining = max(self._end, self._group.answered_at + self._seconds) - self._clock()
+        remaining = self._end - self._clock()
         if remaining <= 0:
             raise CallFailed(FailureCause.TIMEOUT, "the request exceeded its total timeout")
         return min(step_seconds, remaining)
@@ -80,9 +70,8 @@ class Deadline:
         """Postpone the deadline, to exclude time that was spent on other work."""
         self._end += seconds
 
-    def restart(self, seconds: float, group: RequestGroup | None = None) -> None:
-        """Set the deadline to `seconds` from now, or from a later answer in `group`."""
-        self._seconds, self._group = seconds, group or RequestGroup()
+    def restart(self, seconds: float) -> None:
+        """Set the deadline to `seconds` from now."""
         self._end: float = self._clock() + seconds
 
 
@@ -248,6 +237,14 @@ class Connection(Protocol):
         """Return the next bytes that arrive, or `b""` at the end of the stream."""
         ...
 
+    def is_idle(self) -> bool:
+        """Return whether the peer has neither closed the connection nor sent unread data."""
+        ...
+
+    def was_reset(self, wait_seconds: float) -> bool:
+        """Return whether the peer has sent a TCP reset, or sends one within `wait_seconds`."""
+        ...
+
     def close(self) -> None:
         """Close the connection. This never raises an exception."""
         ...
@@ -345,6 +342,7 @@ class _TcpConnection:
         self._socket = connection
         self._deadline = deadline
         self._step_seconds = step_seconds
+        self._was_reset = False
 
     def end_handshake(self) -> None:
         """Limit the exchange only by its deadline, because a server is silent while it works."""
@@ -358,16 +356,28 @@ class _TcpConnection:
     def receive(self) -> bytes:
         return self._run_step(partial(self._socket.recv, CHUNK_BYTES))
 
+    def is_idle(self) -> bool:
+        try:
+            self._socket.settimeout(0)
+            self._socket.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
+
+    def was_reset(self, wait_seconds: float) -> bool:
+        if self._was_reset:
+            return True
+        sleep(wait_seconds)  # After the end of the stream, a read no longer waits for a reset.
+        return self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
+
     def _run_step(self, step: Callable[[], StepResult]) -> StepResult:
         with _wrap_socket_errors():
-            while True:
-                self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
-                try:
-                    return step()
-                except TimeoutError as error:
-                    # After the handshake, look at the deadline again, because it may have moved.
-                    if error.errno is not None or self._step_seconds < math.inf:
-                        raise
+            self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
+            try:
+                return step()
+            except ConnectionError:
+                self._was_reset = True
+                raise
 
     def close(self) -> None:
         with suppress(OSError):
@@ -396,6 +406,12 @@ class _TlsConnection:
             return self._pump(lambda: self._tls.read(CHUNK_BYTES))
         except _PeerClosed:
             return b""
+
+    def is_idle(self) -> bool:
+        return not self._incoming.pending and not self._tls.pending() and self._tcp.is_idle()
+
+    def was_reset(self, wait_seconds: float) -> bool:
+        return self._tcp.was_reset(wait_seconds)
 
     def close(self) -> None:
         self._tcp.close()

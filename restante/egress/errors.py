@@ -57,3 +57,5 @@ class CallFailed(RestanteError):
         super().__init__()
         self.cause = cause
         self.note = note
+        self.was_sent = False
+        """Whether the remote server may have received the request."""

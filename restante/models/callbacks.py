@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from sqlalchemy import (
     CheckConstraint,
+    Float,
     ForeignKey,
     Index,
     String,
@@ -56,26 +57,26 @@ class NetworkCause(StrEnum):
     TLS = "tls"
     TIMEOUT = "timeout"
     PROTOCOL = "protocol"
-    SHUTDOWN = "shutdown"  # The relay stopped while the request was open.
+    SHUTDOWN = "shutdown"  # The server stopped while the request was open.
 
 
 class Circuit(StrEnum):
     """The state of a callback's circuit breaker."""
 
     CLOSED = "closed"  # Deliveries are sent normally.
-    OPEN = "open"  # A delivery failed. Nothing is sent until the backoff ends.
-    HALF_OPEN = "half_open"  # One delivery probes the receiver.
+    OPEN = "open"  # The callback is paused until its endpoint passes a challenge.
+    HALF_OPEN = "half_open"  # The endpoint has passed, but has not answered a delivery yet.
 
 
 class DeliveryOutcome(StrEnum):
-    """The outcome of a delivery."""
+    """The outcome of a delivery. `restante.callbacks.delivery.rules` decides on it."""
 
     DELIVERED = "delivered"  # 2xx
     ACCEPTED = "accepted"  # 202: the receiver settles the event later
     RELEASED = "released"  # the receiver returned the event to the inbox, without an error
     GONE = "gone"  # 410: the callback is suspended
-    REFUSED = "refused"  # 400, 409, 413, 422, or a bad event's failure: uses an attempt
-    FAILED = "failed"  # any other status, or no response: counts against the callback alone
+    REFUSED = "refused"  # a failure that uses an attempt
+    FAILED = "failed"  # a failure that uses no attempt
     BLOCKED = "blocked"  # the URL is not allowed any more
 
     @property
@@ -155,28 +156,24 @@ class Callback(Resource):
     challenge_certificate_expires_at: Mapped[datetime | None]
     challenge_latency_ms: Mapped[int | None]
     due_at: Mapped[datetime | None]
-    """When a relay should next check for events to deliver."""
+    """When the callback can be leased: at the end of its current lease or of its pause."""
     lease_generation: Mapped[int] = mapped_column(Number, default=0, server_default="0")
-    """Increases whenever a relay leases the callback, which fences the previous relay."""
+    """Increases whenever a lease starts or ends, which fences the previous holder."""
     failures: Mapped[int] = mapped_column(default=0, server_default="0")
-    """The number of consecutive failed deliveries."""
+    """How often in a row the callback has had to wait, because of a pause or a 429."""
     failing_since: Mapped[datetime | None]
     retry_at: Mapped[datetime | None]
-    """The latest time of the next probe, or NULL if events are sent in their usual order."""
-    accepted_position: Mapped[int] = mapped_column(Number, default=0, server_default="0")
-    """The position of the last accepted delivery, in the order in which requests were sent."""
-    failed_position: Mapped[int] = mapped_column(Number, default=0, server_default="0")
-    """The position of the last delivery that was an event's first failure."""
-    rejections: Mapped[int] = mapped_column(default=0, server_default="0")
-    """The number of consecutive events that the receiver rejected. They do not open the circuit."""
+    """When that wait ends."""
     manual_limit_resets_at: Mapped[datetime | None]
     """The rate limit of test deliveries and manual retries: when its allowance is full again."""
     circuit: Mapped[Circuit] = mapped_column(
         enum_text(Circuit, 10), default=Circuit.CLOSED, server_default="closed"
     )
     """The state of the circuit breaker."""
-    concurrency: Mapped[int] = mapped_column(default=1, server_default="1")
-    """The number of parallel deliveries at the start of the next lease."""
+    reduced_limit: Mapped[float | None] = mapped_column(Float(53))
+    """The limit on open requests while it is below `max_in_flight`."""
+    timed_out_at: Mapped[datetime | None]
+    """When a request last timed out."""
     last_duration_ms: Mapped[int | None]
     """The duration of the last delivery, successful or not."""
     suspended_at: Mapped[datetime | None]
@@ -208,7 +205,7 @@ class Callback(Resource):
         Index(None, "agent_id", "callback_id"),
         # Lists a tenant's callbacks by status.
         Index(None, "tenant_id", "status", "callback_id"),
-        # Finds callbacks for a relay to lease.
+        # Finds callbacks that are active.
         Index(None, "due_at"),
         # Finds callbacks to challenge again.
         Index(None, "challenge_due_at"),
@@ -225,11 +222,19 @@ class Callback(Resource):
         return self.challenge_latency_ms is not None
 
     @property
+    def is_paused(self) -> bool:
+        """Return whether the endpoint must pass a challenge before it gets another delivery."""
+        return self.circuit is Circuit.OPEN
+
+    @property
+    def request_limit(self) -> int:
+        """Return how many requests may be open at once."""
+        return min(int(self.reduced_limit or self.max_in_flight), self.max_in_flight)
+
+    @property
     def next_try_at(self) -> datetime | None:
-        """Return the latest time of the next try, if the callback is active and its circuit is open."""
-        if self.due_at is None or self.circuit is not Circuit.OPEN:
-            return None
-        return self.retry_at or self.due_at
+        """Return when an active callback that has to wait sends its next request."""
+        return self.retry_at if self.status is CallbackStatus.ACTIVE else None
 
     @property
     def endpoint(self) -> VerifiedEndpoint | None:
@@ -243,11 +248,18 @@ class Callback(Resource):
             not_null(self.challenge_latency_ms),
         )
 
+    @endpoint.setter
+    def endpoint(self, endpoint: VerifiedEndpoint) -> None:
+        self.challenge_address_class = endpoint.address
+        self.challenge_certificate_names = endpoint.certificate_names
+        self.challenge_certificate_expires_at = endpoint.certificate_expires_at
+        self.challenge_latency_ms = endpoint.latency_ms
+
     def reset_health(self) -> None:
-        """Clear the failures, and restart at one delivery at a time."""
-        self.failures = self.rejections = self.accepted_position = 0
+        """Clear the failures, and allow `max_in_flight` requests again."""
+        self.failures, self.circuit = 0, Circuit.CLOSED
         self.failing_since = self.retry_at = self.last_duration_ms = self.suspended_at = None
-        self.circuit, self.concurrency = Circuit.CLOSED, 1
+        self.reduced_limit = self.timed_out_at = None
 
 
 class CallbackSecret(Model):
@@ -318,6 +330,8 @@ class CallbackAttempt(Resource):
     """The HTTP status, or NULL if there was no response."""
     duration_ms: Mapped[int]
     attempt: Mapped[int]
+    error_generation: Mapped[int | None] = mapped_column(Number)
+    """If the handler reported an error, the claim whose entry in the event's timeline names it."""
     next_at: Mapped[datetime | None]
     """When the next attempt is due."""
     is_test: Mapped[bool] = mapped_column(default=False, server_default="0")
@@ -336,29 +350,6 @@ class CallbackAttempt(Resource):
         Index(None, "callback_id", "attempt_id"),
         # Finds rows to prune.
         Index(None, "at"),
-    )
-
-
-class CallbackFailure(Model):
-    """One event that a callback has failed to deliver. See `restante.callbacks.delivery.bad_events`."""
-
-    __tablename__ = "restante_callback_failure"
-
-    callback_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    event_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    first_position: Mapped[int] = mapped_column(Number)
-    """The position of the first failure, to compare with `Callback.accepted_position`."""
-    failures: Mapped[int]
-    retry_at: Mapped[datetime]
-    """When the event may probe the endpoint again. Workers can claim it in the meantime."""
-    was_unanswered: Mapped[bool] = mapped_column(default=False, server_default="0")
-    """Whether one of the requests timed out or lost its connection."""
-    stops_endpoint: Mapped[bool]
-    """Whether the endpoint was unresponsive right after one of the failures."""
-
-    __table_args__ = (
-        # Finds rows to prune.
-        Index(None, "retry_at"),
     )
 
 

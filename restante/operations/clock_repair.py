@@ -11,7 +11,7 @@ from typing import Any
 from sqlalchemy import case, delete, exists, func, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.callbacks.delivery import messages as delivery
+from restante.callbacks.delivery.reply import MAX_DELAY_SECONDS
 from restante.callbacks.registration.approval import RECHALLENGE_INTERVAL
 from restante.inbox.events import indexes
 from restante.inbox.state import locks, transitions
@@ -20,7 +20,7 @@ from restante.member_notifications.notifier import MAX_BACKOFF
 from restante.models.accounts import HOUR, Client
 from restante.models.auth import DeviceAuthorization, FailedAttempt
 from restante.models.bulk import BulkJob
-from restante.models.callbacks import Callback, CallbackChallenge, CallbackFailure
+from restante.models.callbacks import Callback, CallbackChallenge
 from restante.models.coordination import Assignment
 from restante.models.database import CommitMark
 from restante.models.inbox import (
@@ -43,11 +43,10 @@ BATCH_SIZE = 200
 MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Assignment.due_at: func.coalesce(Assignment.unread_ms, 0) / 1000,
     Callback.challenge_due_at: RECHALLENGE_INTERVAL.total_seconds(),
-    Callback.due_at: case((Callback.failures > 0, delivery.MAX_BACKOFF.total_seconds()), else_=0),
+    Callback.due_at: case((Callback.failures > 0, MAX_DELAY_SECONDS), else_=0),
     Callback.manual_limit_resets_at: HOUR.total_seconds(),
-    Callback.retry_at: delivery.MAX_BACKOFF.total_seconds(),
+    Callback.retry_at: MAX_DELAY_SECONDS,
     CallbackChallenge.sent_at: 0,
-    CallbackFailure.retry_at: delivery.MAX_BACKOFF.total_seconds(),
     CommitMark.marked_at: 0,
     DeviceAuthorization.polled_at: 0,
     FailedAttempt.window_started_at: 0,

@@ -34,7 +34,9 @@ def maintain(*, once: bool) -> None:
     # variable on import, so it must be set first.
     os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
     from restante_server.jobs import runtime  # noqa: PLC0415 - See the comment above.
+    from restante_server.serving.application import raise_file_limit  # noqa: PLC0415 - As above.
 
+    raise_file_limit()  # Each open request to a callback needs a socket.
     counts = runtime.maintain(settings, folder, once=once)
     results = {name: dict(job_counts) for name, job_counts in counts.items()}
     lines = (

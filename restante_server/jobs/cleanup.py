@@ -75,7 +75,6 @@ EXPIRY_COLUMNS = (
 
 EVENT_RETENTION_COLUMNS = (
     callbacks.CallbackAttempt.at,
-    callbacks.CallbackFailure.retry_at,
     OutboxReport.reported_at,
     RoomPost.created_at,
 )

@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from restante.callbacks.delivery.relay import Relay
+from restante.callbacks.delivery.dispatcher import Dispatcher
 from restante.inbox.state.timers import DUE_TIMERS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
@@ -29,7 +29,7 @@ from restante.models.accounts import Client
 from restante.models.bulk import BulkJob
 from restante.models.coordination import Assignment
 from restante.models.schedules import Schedule
-from restante.notifications.hub import Deduplicator
+from restante.notifications.hub import Deduplicator, Hub
 from restante.notifications.notify import InboxSignal
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import NotificationPruner
@@ -50,7 +50,7 @@ from restante_server.jobs.base import (
     JobResult,
     log,
 )
-from restante_server.jobs.callbacks import WebhookJob, make_relay, send_challenges
+from restante_server.jobs.callbacks import CallbackJob, make_dispatcher, send_challenges
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.clock import ClockChecker
 from restante_server.jobs.member_notifications import MemberNotificationJob
@@ -67,9 +67,9 @@ READ_TIMEOUT_SECONDS = 10
 
 
 def make_maintenance_jobs(
-    database: Database, relay: Relay | None = None, notifier: MemberNotifier | None = None
+    database: Database, dispatcher: Dispatcher | None = None, notifier: MemberNotifier | None = None
 ) -> list[Job]:
-    """Create the maintenance jobs. Those that send requests need `relay` or `notifier`."""
+    """Create the maintenance jobs. Those that send requests need `dispatcher` or `notifier`."""
     job = partial(Job, database)
     tenth_of_retention = max(1, database.context.limits.retention_seconds / 10)
     prune = partial(delete_expired_rows, notifications=NotificationPruner())
@@ -86,8 +86,9 @@ def make_maintenance_jobs(
         job("schedules", 5.0, publish_due_occurrences, due=DueQuery(Schedule.due_at)),
         job("throttles", 60.0, passes.end_throttles, due=DueQuery(Client.claim_hour_ends_at)),
     ]
-    if relay is not None:
-        jobs += [WebhookJob(relay), job("challenges", 60.0, partial(send_challenges, relay=relay))]
+    if dispatcher is not None:
+        challenge = partial(send_challenges, challenger=dispatcher.sender.challenger)
+        jobs += [CallbackJob(dispatcher), job("challenges", 60.0, challenge)]
     if notifier is not None:
         jobs.append(MemberNotificationJob(notifier))
     return jobs
@@ -138,10 +139,10 @@ class HostMaintenance:
         self,
         database: Database,
         folder: Path,
-        relay: Relay | None = None,
+        dispatcher: Dispatcher | None = None,
         notifier: MemberNotifier | None = None,
     ) -> None:
-        self.jobs = JobGroup(make_maintenance_jobs(database, relay, notifier))
+        self.jobs = JobGroup(make_maintenance_jobs(database, dispatcher, notifier))
         self._lock = HostLock(folder / LOCK_FILE)
         self._stopping = threading.Event()
         self._is_running = False
@@ -192,7 +193,7 @@ class Runtime:
         self.streams = state.streams
         self.database = make_jobs_database(state.database, state.settings)
         self.deduplicator = Deduplicator()
-        self.peers = LocalPeers(folder, self._receive)
+        self.peers = _connect_peers(folder, self.hub, self.deduplicator)
         jobs = [
             *_detect_lost_commits(LostCommitDetector(mark), self.database, state.database),
             streams.StreamRegistryJob(self.database, self.streams),
@@ -203,16 +204,19 @@ class Runtime:
         self.jobs = JobGroup(jobs)
         self.maintenance: HostMaintenance | None = None
         if state.settings.maintenance == "on":
-            relay = make_relay(
-                self.database, state.settings, state.challenger.egress, state.tracer_provider
+            dispatcher = make_dispatcher(
+                self.database,
+                state.settings,
+                state.challenger.egress,
+                self.hub,
+                state.tracer_provider,
             )
             notifier = make_member_notifier(self.database, state.settings, state.egress)
-            self.maintenance = HostMaintenance(self.database, folder, relay, notifier)
+            self.maintenance = HostMaintenance(self.database, folder, dispatcher, notifier)
 
     def start(self) -> None:
         """Start exchanging notifications with other processes, and start the jobs."""
         self.peers.start()
-        self.hub.forward = self._forward
         self.jobs.start()
         if self.maintenance is not None:
             self.maintenance.start()
@@ -225,14 +229,6 @@ class Runtime:
         self.peers.stop()
         if self.state.tracer_provider is not None:
             flush_spans(self.state.tracer_provider)
-
-    def _forward(self, notifications: Sequence[InboxSignal]) -> None:
-        self.deduplicator.record_direct(notifications)
-        self.peers.broadcast(notifications)
-
-    def _receive(self, notifications: list[InboxSignal]) -> None:
-        self.deduplicator.record_direct(notifications)
-        self.hub.deliver(notifications)
 
 
 def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, JobResult]:
@@ -249,21 +245,22 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         With `once`, the counts by job name. Otherwise an empty mapping.
     """
     metrics, counters = Metrics(), CounterBuffer()
-    peers = LocalPeers(folder, _ignore_notifications)
+    hub, deduplicator = Hub(), Deduplicator()
+    peers = _connect_peers(folder, hub, deduplicator)
     database = Database(
         make_engine(settings.database_url, slots=settings.database_job_slots),
         context=build_engine_context(
             settings,
-            on_notify=peers.broadcast,
+            on_notify=hub.publish,
             on_metrics=combine_listeners(metrics.observe, counters.observe),
         ),
     )
     tracer_provider = make_tracer_provider(os.environ)
     egress = make_egress(settings)
-    relay = make_relay(database, settings, egress, tracer_provider)
+    dispatcher = make_dispatcher(database, settings, egress, hub, tracer_provider)
     notifier = make_member_notifier(database, settings, egress)
     jobs = [
-        *make_maintenance_jobs(database, relay, notifier),
+        *make_maintenance_jobs(database, dispatcher, notifier),
         _make_history_job(database, counters),
     ]
     checks = _detect_lost_commits(LostCommitDetector(), database)
@@ -272,7 +269,8 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         if once:
             return JobGroup(jobs).run_once()
         updater = stats.MetricsUpdater(metrics, [database])
-        _run_until_signal(JobGroup([*checks, *jobs, _make_metrics_job(database, updater)]))
+        poll = NotificationPollJob(database, hub, deduplicator)
+        _run_until_signal(JobGroup([*checks, poll, *jobs, _make_metrics_job(database, updater)]))
         return {}
     finally:
         peers.stop()
@@ -281,8 +279,20 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         database.engine.dispose()
 
 
-def _ignore_notifications(notifications: list[InboxSignal]) -> None:
-    """Discard notifications, because this process has no subscribers."""
+def _connect_peers(folder: Path, hub: Hub, deduplicator: Deduplicator) -> LocalPeers:
+    """Return the hub's connection to the other processes of this host. The caller starts it."""
+
+    def receive(notifications: list[InboxSignal]) -> None:
+        deduplicator.record_direct(notifications)
+        hub.deliver(notifications)
+
+    def forward(notifications: Sequence[InboxSignal]) -> None:
+        deduplicator.record_direct(notifications)
+        peers.broadcast(notifications)
+
+    peers = LocalPeers(folder, receive)
+    hub.forward = forward
+    return peers
 
 
 def _run_until_signal(jobs: JobGroup) -> None:

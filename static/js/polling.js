@@ -9,7 +9,8 @@
   const TIMEOUT_MS = 15000;
   const all = (root, selector) => [...root.querySelectorAll(selector)];
   const markup = (region) => region.outerHTML.replace(' hx-swap-oob="true"', "");
-  const lastMarkup = new Map(all(document, "[hx-swap-oob]").map((region) => [region.id, markup(region)]));
+  const readMarkup = (page) => new Map(all(page, "[hx-swap-oob]").map((region) => [region.id, markup(region)]));
+  let lastMarkup = readMarkup(document);
   const isPoll = (event) => event.detail.requestConfig.elt.id === "poll";
   let isStopped = false;
   let isPollResponse = false;
@@ -82,6 +83,11 @@
     // A 401 leads to the sign-in page, which would lose unsent input.
     const isSignedOut = isPollResponse && event.detail.xhr.status === 401;
     if (isSignedOut && all(document, "main form[method=post]").some(hasEdits)) event.preventDefault();
+  });
+  // A form's response can replace the whole page, with other regions than it had before.
+  htmx.on("htmx:afterSwap", ({ target, detail }) => {
+    if (target.id !== "page") return;
+    lastMarkup = readMarkup(new DOMParser().parseFromString(detail.xhr.responseText, "text/html"));
   });
   htmx.on("htmx:oobBeforeSwap", ({ detail }) => {
     if (!isPollResponse) return;

@@ -68,8 +68,8 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
     NetworkCause.SHUTDOWN: CauseText(
         "Interrupted by a shutdown",
         "ended with a shutdown of Restante",
-        "Restante stopped before the endpoint responded. It sends the event again without using "
-        "an attempt, so the work may run twice.",
+        "Restante stopped before the endpoint responded. After the handler's timeout, it sends the "
+        "event again without using an attempt, so the work may run twice.",
     ),
     NetworkCause.PROTOCOL: CauseText(
         "Invalid response",
@@ -92,6 +92,7 @@ _STYLES = {
     Condition.AGENT_PAUSED: ("Agent paused", "paused", "amber"),
     Condition.MISSING_SCOPES: ("Not delivering", "warning", "amber"),
     Condition.FAILING: ("Failing", "quarantined", "red"),
+    Condition.EVENT_FAILED: ("Delivering", "info", ""),
     Condition.RESUMED: ("Resumed", "info", ""),
     Condition.NEVER_DELIVERED: ("Ready", "info", ""),
     Condition.HEALTHY: ("Healthy", "completed", "green"),
@@ -113,7 +114,7 @@ class HealthLine:
 
     Attributes:
         tone: `red`, `amber`, `green` or empty.
-        text: The words after the label. They can contain a member's reason, which is untrusted.
+        text: The words after the label. They can contain a reason or an error code, which are untrusted.
     """
 
     label: str
@@ -128,11 +129,14 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
     match health.condition:
         case Condition.FAILING:
             text = _describe_failures(health)
+            if callback.is_paused and callback.challenge_reason:
+                text += f" In the last challenge, {_describe_challenge(health)}"
             if health.next_retry_at is not None:
                 text += f" Next retry within {age(max(health.next_retry_at - now, timedelta(seconds=1)))}."
+        case Condition.EVENT_FAILED:
+            text = f"the endpoint is up, but the last delivery {_predicate(health.recent[0])}."
         case Condition.CHALLENGE_FAILED:
-            unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
-            text = f"{_CHALLENGE_SUMMARIES.get(callback.challenge_reason or '', unreachable)}."
+            text = _describe_challenge(health)
             if callback.is_approved:
                 text += " Deliveries continue, but repeated wrong answers suspend the callback."
         case Condition.SUSPENDED | Condition.REJECTED:
@@ -142,6 +146,11 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
         case _:
             text = _FIXED_TEXTS[health.condition]
     return HealthLine(*_STYLES[health.condition], text)
+
+
+def _describe_challenge(health: Health) -> str:
+    unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
+    return f"{_CHALLENGE_SUMMARIES.get(health.callback.challenge_reason or '', unreachable)}."
 
 
 def _describe_failures(health: Health) -> str:
@@ -162,6 +171,8 @@ def _describe_failures(health: Health) -> str:
 def _predicate(attempt: DeliveryAttempt) -> str:
     if attempt.status is None:
         return CAUSES[attempt.cause].predicate
+    if attempt.error_code is not None:
+        return f"ended with the handler's error {attempt.error_code}"
     return f"returned HTTP {attempt.status}"
 
 
@@ -175,9 +186,14 @@ def describe_success_rate(health: Health) -> tuple[str, str] | None:
 
 
 def describe_result(attempt: DeliveryAttempt) -> str:
-    """Return an attempt's result, such as `HTTP 502 Bad Gateway` or `DNS lookup failed`."""
+    """Return an attempt's result, such as `HTTP 502 Bad Gateway` or `DNS lookup failed`.
+
+    It can contain a handler's error code, which is untrusted.
+    """
     if attempt.status is None:
         return CAUSES[attempt.cause].label
+    if attempt.error_code is not None:
+        return f"Handler error: {attempt.error_code}"
     if attempt.outcome is DeliveryOutcome.RELEASED:
         return "Released by the handler"
     try:
@@ -222,7 +238,7 @@ _EXPLANATIONS = {
     DeliveryOutcome.REFUSED: "The endpoint is up but failed for this event, which used one of its attempts. "
     "After the last attempt, the event is quarantined.",
     DeliveryOutcome.FAILED: "The request reached the endpoint or a proxy in front of it, which "
-    "returned an error. Check their logs.",
+    "returned an error. This used no attempt. Check their logs.",
 }
 
 

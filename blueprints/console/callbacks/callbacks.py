@@ -6,7 +6,7 @@ A view that sends a request holds no transaction while it waits.
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -129,6 +129,7 @@ def _render_callback(
         lifecycle=callback_status.build_lifecycle(health, now),
         checks=list(callback_status.iter_challenge_checks(health, now)),
         delivers_events=callback.mode is CallbackMode.DELIVER,
+        has_recent_timeout=_needs_timeout_advice(callback, now),
         projects=health.projects,
         attempts=attempts,
         labels=load_labels(session, admin, [each.event_id for each in attempts if each.event_id]),
@@ -142,6 +143,13 @@ def _render_callback(
         secret=secret,
         reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH] if error else "",
     )
+
+
+def _needs_timeout_advice(callback: Callback, now: datetime) -> bool:
+    """Return whether one of several parallel requests has timed out, today and since the last change."""
+    since = max(callback.changed_at, now - timedelta(days=1))
+    is_parallel = callback.mode is CallbackMode.DELIVER and callback.max_in_flight > 1
+    return is_parallel and (callback.timed_out_at or since) > since
 
 
 def _next_pending_id(session: Session, callback: Callback) -> str | None:
@@ -240,7 +248,7 @@ def retry(callback_id: str) -> Response:
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
     if was_waiting:
-        flash("The retry has started. Its result appears under Delivery attempts in a few seconds.")
+        flash("The retry has started. Its result appears on this page in a few seconds.")
     else:
         flash("No delivery is waiting for a retry. Pending events are sent as they arrive.", "info")
     return redirect(url_for(".show", callback_id=callback_id), 303)

@@ -1,7 +1,10 @@
 """Post an agent's events to its callback.
 
-Read `rules` first, which says what follows from each response. The `dispatcher` learns from
-notifications which callbacks have work, and leases them (`scheduler`, `capacity`). Each lease runs a
-`loop`, which settles and claims events in one transaction (`exchange`) and posts them (`sending`).
-`pacing` decides when a callback may send, and how many requests.
+Read `rules` first, which says what follows from each response, and then `loop`.
+
+1. The `dispatcher` learns which callbacks have work, and leases them (`scheduler`, `capacity`).
+2. Each lease runs a `loop`, whose `exchange` claims events.
+3. The `sender` posts each of these `requests` (`sending`, `signing`), and reads the `reply`.
+4. The next exchange applies the decision to the event (`settling`) and to the callback (`pacing`),
+   and writes the `attempt_log`.
 """

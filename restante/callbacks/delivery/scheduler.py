@@ -1,249 +1,156 @@
-"""Find the callbacks that have something to send, and lease them to a relay.
+"""Find the callbacks that have something to send, and lease them.
 
-A lease is a generation number in the callback's row. Its holder may send until another relay takes
-the next lease, a delivery fails, or an administrator or the agent changes the callback.
-
-A relay has a fixed number of slots for leases. Degraded receivers and single tenants can each use
-only some of them, so neither can starve the others.
+A lease is a generation number in the callback's row. Its holder may send until it ends the lease,
+another dispatcher takes over an expired one, or an administrator or the agent changes the callback.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.callbacks.access import list_callback_projects, load_active_agents
-from restante.callbacks.delivery import circuit_breaker
-from restante.models.callbacks import Callback, CallbackMode, CallbackStatus, Circuit
+from restante.callbacks.delivery.capacity import Capacity
+from restante.models.callbacks import Callback, CallbackMode
 from restante.notifications.tailer import SweepResult, sweep_inboxes
+from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
-from restante.storage.loading import load_detached
+from restante.storage.loading import change_rows, load_detached
+from restante.storage.statements import CompiledStatement
 from restante.storage.tenant_status import not_suspended
 
-MAX_LEASES = 256
-MAX_DEGRADED_LEASES = 192
-MAX_TENANT_LEASES = 128
-MAX_TENANT_DEGRADED_LEASES = 96
-"""A tenant with this many leases keeps its remaining slots for healthy receivers."""
-
-
-class LeaseCandidate(Protocol):
-    """A callback that needs or occupies a slot."""
-
-    @property
-    def tenant_id(self) -> bytes:
-        """Return the id of the callback's tenant."""
-
-    @property
-    def degraded(self) -> bool:
-        """Return whether the receiver is failing or slow."""
-
-
-T = TypeVar("T", bound=LeaseCandidate)
-
-
-@dataclass(frozen=True, slots=True)
-class Capacity:
-    """A relay's remaining capacity.
-
-    Attributes:
-        free: The number of leases that can start now.
-        free_degraded: How many of those may go to degraded receivers.
-        by_tenant: The number of running leases, by tenant id.
-    """
-
-    free: int = MAX_LEASES
-    free_degraded: int = MAX_DEGRADED_LEASES
-    by_tenant: Mapping[bytes, int] = field(default_factory=dict)
-
-    @classmethod
-    def from_running(cls, running: Iterable[LeaseCandidate]) -> Capacity:
-        """Return the capacity that the running leases leave."""
-        leases = list(running)
-        return cls(
-            MAX_LEASES - len(leases),
-            MAX_DEGRADED_LEASES - sum(lease.degraded for lease in leases),
-            Counter(lease.tenant_id for lease in leases),
-        )
-
-    def choose(self, candidates: Sequence[T]) -> tuple[list[T], list[T]]:
-        """Choose the candidates to lease now, taking tenants in round-robin order.
-
-        Returns:
-            The chosen candidates, and those over the share of their tenant or of degraded
-            receivers. The rest keep their position in the queue.
-        """
-        chosen: list[T] = []
-        over_share: list[T] = []
-        free_degraded = self.free_degraded
-        for lease in self._round_robin(candidates):
-            running = self.by_tenant.get(lease.tenant_id, 0)
-            tenant_total = running + sum(other.tenant_id == lease.tenant_id for other in chosen)
-            share = MAX_TENANT_DEGRADED_LEASES if lease.degraded else MAX_TENANT_LEASES
-            if tenant_total >= share or (lease.degraded and free_degraded <= 0):
-                over_share.append(lease)
-            elif len(chosen) < self.free:
-                chosen.append(lease)
-                free_degraded -= lease.degraded
-        return chosen, over_share
-
-    def _round_robin(self, candidates: Sequence[T]) -> list[T]:
-        """Order candidates round-robin by tenant. Tenants with running leases come later."""
-        counts = dict(self.by_tenant)
-        ranked = []
-        for lease in candidates:
-            rank = counts[lease.tenant_id] = counts.get(lease.tenant_id, 0) + 1
-            ranked.append((rank, lease))
-        return [lease for _, lease in sorted(ranked, key=lambda pair: pair[0])]
-
-
 LEASE_DURATION = timedelta(seconds=60)
-"""How long a relay has a callback to itself. If the relay dies, another takes over after this."""
-IDLE_DELAY = timedelta(seconds=1)
-UNAUTHORIZED_DELAY = timedelta(seconds=30)
-RENOTIFY_INTERVAL = timedelta(seconds=60)
+"""How long a dispatcher has a callback to itself. If it dies, another takes over after this."""
+RENOTIFY_INTERVAL = timedelta(seconds=50)
 """How long after the last notification a `notify` callback is reminded of claimable events."""
-SCAN_LIMIT = 200
+SLOW_MILLISECONDS = 2_000
 
 
 @dataclass(frozen=True, slots=True)
 class CallbackLease:
-    """A relay's lease on a callback that has something to send.
-
-    Attributes:
-        generation: The lease's number, which matches the row's `lease_generation` while it is
-            current.
-        head: The inbox's highest sequence number when the lease was taken.
-        concurrency: The number of parallel deliveries to start with.
-        degraded: Whether the receiver is failing or slow.
-    """
+    """A lease on a callback. It is current while `generation` equals the row's `lease_generation`."""
 
     callback: Callback
     generation: int
-    head: int
-    concurrency: int
-    circuit: Circuit
-    degraded: bool
 
     @property
     def tenant_id(self) -> bytes:
         """Return the id of the callback's tenant."""
         return self.callback.tenant_id
 
-
-@dataclass(frozen=True, slots=True)
-class AcquiredLeases:
-    """The leases that were acquired.
-
-    Attributes:
-        has_more: Whether more callbacks may be due.
-        is_crowded: Whether a callback with work got no slot.
-    """
-
-    leases: list[CallbackLease]
-    has_more: bool
-    is_crowded: bool = False
+    @property
+    def degraded(self) -> bool:
+        """Return whether the receiver was failing or slow when the lease started."""
+        hook = self.callback
+        return hook.failures > 0 or (hook.last_duration_ms or 0) >= SLOW_MILLISECONDS
 
 
-def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
-    """Lease due callbacks as far as `capacity` allows."""
+class ActiveCallback(NamedTuple):
+    """An active callback, and the time from which it can be leased."""
+
+    callback_id: bytes
+    agent_id: bytes
+    due_at: datetime | None
+
+
+def list_active(session: Session) -> list[ActiveCallback]:
+    """Return all active callbacks. `due_at` is None for those that are leased or have to wait."""
+    if not (rows := _ACTIVE.rows(session, {})):
+        return []
     now = database_now(session)
-    ids = session.scalars(_LOCK_DUE, {"now": now, "limit": SCAN_LIMIT}).all()
-    if not ids:
-        return AcquiredLeases([], has_more=False)
-    due = load_detached(session, _CALLBACKS_BY_ID, {"ids": ids})
+    return [ActiveCallback(id_, agent, at if at <= now else None) for id_, agent, at in rows]
+
+
+def lease_callbacks(
+    session: Session, callback_ids: Sequence[bytes], capacity: Capacity
+) -> tuple[list[CallbackLease], list[Callback]]:
+    """Lease those of the callbacks that are due and have work, as far as `capacity` allows.
+
+    Returns:
+        The leases, and the callbacks that have work but got no slot.
+    """
+    now = database_now(session)
+    due = load_detached(session, _DUE, {"ids": callback_ids, "now": now})
     agents = load_active_agents(session, {hook.agent_id for hook in due})
-    allowed = {hook: list_callback_projects(agents.get(hook.agent_id), hook) for hook in due}
-    pairs = {hook: [(hook.agent_id, project.id) for project in allowed[hook]] for hook in due}
-    backlogs = sweep_inboxes(session, set().union(*pairs.values()))
-    idle, unauthorized, candidates = [], [], []
-    for hook in due:
-        hook_backlogs = [backlogs[pair] for pair in pairs[hook] if pair in backlogs]
-        if not hook_backlogs:
-            unauthorized.append(hook.id)
-        elif _has_work(hook, hook_backlogs, now):
-            candidates.append(_build_lease(hook, hook_backlogs[0].head))
-        elif len(ids) == SCAN_LIMIT:  # Otherwise it blocks no other, so save the write.
-            idle.append(hook.id)
-    chosen, over_share = capacity.choose(candidates)
-    # Postpone callbacks that are over their share, so that they do not block the queue.
-    _set_due(session, idle + [lease.callback.id for lease in over_share], now + IDLE_DELAY)
-    _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
-    for circuit in Circuit:
-        in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
-        values = {"lease_generation": Callback.lease_generation + 1, "circuit": circuit}
-        _set_due(session, in_state, now + LEASE_DURATION, **values)
-    has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
-    return AcquiredLeases(chosen, has_more, is_crowded=len(chosen) < len(candidates))
+    heads = find_work(session, due, agents, now)
+    candidates = [
+        CallbackLease(hook, hook.lease_generation + 1)
+        for hook in due
+        if hook.id in heads
+        or (hook.is_paused and list_callback_projects(agents.get(hook.agent_id), hook))
+    ]
+    chosen, leases = set(capacity.choose(candidates)), []
+    for lease in sorted(chosen, key=lambda lease: lease.callback.id):
+        values = {"callback": lease.callback.id, "generation": lease.generation - 1}
+        if change_rows(session, _TAKE, {**values, "end": now + LEASE_DURATION}):
+            leases.append(lease)
+    return leases, [lease.callback for lease in candidates if lease not in chosen]
 
 
-def renew_lease(session: Session, lease: CallbackLease) -> None:
-    """Extend a lease to `LEASE_DURATION` from now, if it is still current."""
-    if is_current(session, lease, locked=True):
-        _set_due(session, [lease.callback.id], database_now(session) + LEASE_DURATION)
+def find_work(
+    session: Session, hooks: Sequence[Callback], agents: Mapping[bytes, Principal], now: datetime
+) -> dict[bytes, int]:
+    """Return the inbox's highest sequence number for each callback with something to send, by id."""
+    pairs = [
+        (hook, (hook.agent_id, project.id))
+        for hook in hooks
+        for project in list_callback_projects(agents.get(hook.agent_id), hook)
+    ]
+    backlogs = sweep_inboxes(session, {pair for _, pair in pairs})
+    return {
+        hook.id: backlogs[pair].head
+        for hook, pair in pairs
+        if pair in backlogs and _has_work(hook, backlogs[pair], now)
+    }
+
+
+def _has_work(hook: Callback, backlog: SweepResult, now: datetime) -> bool:
+    if hook.mode is CallbackMode.DELIVER or not backlog.has_work:
+        return backlog.has_work
+    is_newer = hook.notified_cursor is None or backlog.head > hook.notified_cursor
+    return is_newer or hook.delivered_at is None or hook.delivered_at <= now - RENOTIFY_INTERVAL
 
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
     """Return whether the callback is still active and the lease is still its latest."""
-    query = _LEASED_ID.with_for_update() if locked else _LEASED_ID
-    return session.scalar(query, _bind_lease(lease)) is not None
+    return bool((_LOCK_LEASED_ID if locked else _READ_LEASED_ID).rows(session, _bind_lease(lease)))
 
 
 def find_leased_callback(session: Session, lease: CallbackLease) -> Callback | None:
-    """Reload a lease's callback, or return None if the lease is no longer current."""
-    return session.scalar(_LEASED, _bind_lease(lease))
+    """Load a detached copy of a lease's callback, or return None if the lease is no longer current."""
+    return next(iter(load_detached(session, _LEASED, _bind_lease(lease))), None)
 
 
 def _bind_lease(lease: CallbackLease) -> dict[str, Any]:
     return {"callback": lease.callback.id, "generation": lease.generation}
 
 
-def _build_lease(hook: Callback, head: int) -> CallbackLease:
-    last_seconds = None if hook.last_duration_ms is None else hook.last_duration_ms / 1000
-    degraded = circuit_breaker.is_degraded(hook.circuit, last_seconds)
-    circuit = circuit_breaker.CIRCUIT_TRANSITIONS[hook.circuit, circuit_breaker.CircuitEvent.LEASED]
-    return CallbackLease(hook, hook.lease_generation + 1, head, hook.concurrency, circuit, degraded)
-
-
-def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) -> bool:
-    if not any(backlog.has_work for backlog in backlogs):
-        return False
-    if hook.mode is CallbackMode.DELIVER:
-        return True
-    notified = hook.notified_cursor
-    newer = notified is None or backlogs[0].head > notified
-    return newer or hook.delivered_at is None or hook.delivered_at <= now - RENOTIFY_INTERVAL
-
-
-def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:
-    if ids:
-        is_active = Callback.callback_id.in_(ids), Callback.status == CallbackStatus.ACTIVE
-        session.execute(update(Callback).where(*is_active).values(due_at=due_at, **values))
-
-
-# These run every second while a callback is active, so they are built only once.
-_IDS: Any = bindparam("ids", expanding=True)
-_LOCK_DUE = (
-    select(Callback.callback_id)
-    .where(
-        Callback.due_at <= bindparam("now"),
-        not_suspended(Callback),
-    )
-    .order_by(Callback.due_at)
-    .limit(bindparam("limit"))
-    .with_for_update(skip_locked=True)
+_IS_ACTIVE = Callback.due_at.is_not(None)
+_ACTIVE = CompiledStatement(
+    select(Callback.callback_id, Callback.agent_id, Callback.due_at).where(_IS_ACTIVE)
 )
-_CALLBACKS_BY_ID = select(Callback).where(Callback.callback_id.in_(_IDS)).order_by(Callback.due_at)
-_LEASED = select(Callback).where(
+_DUE = (
+    select(Callback)
+    .where(Callback.callback_id.in_(bindparam("ids", expanding=True)))
+    .where(Callback.due_at <= bindparam("now"), not_suspended(Callback))
+    .order_by(Callback.due_at)
+)
+_HAS_GENERATION = (
     Callback.callback_id == bindparam("callback"),
     Callback.lease_generation == bindparam("generation"),
-    Callback.status == CallbackStatus.ACTIVE,
-    not_suspended(Callback),
+    _IS_ACTIVE,
 )
+_TAKE = (
+    update(Callback)
+    .where(*_HAS_GENERATION)
+    .values(lease_generation=Callback.lease_generation + 1, due_at=bindparam("end"))
+)
+_LEASED = select(Callback).where(*_HAS_GENERATION, not_suspended(Callback))
 _LEASED_ID = _LEASED.with_only_columns(Callback.callback_id)
+_READ_LEASED_ID = CompiledStatement(_LEASED_ID)
+_LOCK_LEASED_ID = CompiledStatement(_LEASED_ID.with_for_update())

@@ -1,22 +1,21 @@
-"""Sign and send one request to a callback's URL, and classify the response."""
+"""Sign and send one request to a callback's URL, and read the response."""
 
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
-from dataclasses import replace
+from datetime import timedelta
 
-from restante.callbacks.delivery import messages as delivery
 from restante.callbacks.delivery.outcomes import ENVELOPE_BYTES, OUTCOME_HEADER, OutcomeReader
+from restante.callbacks.delivery.reply import Reply, parse_retry_after
 from restante.callbacks.delivery.signing import Message, build_signed_headers
 from restante.callbacks.headers import hide_values
 from restante.callbacks.registration.challenger import classify_egress_error, describe_egress_error
-from restante.egress.client import Egress, EgressResponse, LargerBody
+from restante.egress.client import Egress, LargerBody
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url
-from restante.inbox.leasing.settle import Ack, Release
-from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
+from restante.inbox.leasing.settle import Ack
+from restante.models.callbacks import Callback
 
 log = logging.getLogger("restante.callbacks")
 
@@ -31,15 +30,16 @@ def send_signed(
     before_send: Callable[[], None],
     reader: OutcomeReader | None = None,
     traceparent: str | None = None,
-    clock: Callable[[], float] = time.monotonic,
-) -> delivery.DeliveryResult:
-    """Post a message and return the result, also of a network failure. No transaction may be open.
+    keep_alive: bool = False,
+) -> Reply:
+    """Post a message and return the reply, also of a network failure. No transaction may be open.
 
     Args:
-        before_send: Called after connecting. If it raises an error, nothing is sent.
+        before_send: Called after opening a connection. If it raises an error, nothing is sent.
         reader: Reads the handler's outcome. It is None if the message carries no event.
+        keep_alive: Share connections with the callback's other deliveries.
     """
-    started, headers = clock(), dict[str, str]()
+    started, headers = egress.clock(), dict[str, str]()
     larger_body = None
     if reader is not None:
         larger_body = LargerBody(OUTCOME_HEADER, reader.max_result_bytes + ENVELOPE_BYTES)
@@ -60,7 +60,7 @@ def send_signed(
             headers=headers,
             body=message.body,
             response_seconds=message.timeout_seconds,
-            group=message.group,
+            keep_for=hook.id if keep_alive else None,
             larger_body=larger_body,
             before_send=before_send,
             tenant_id=hook.tenant_id,
@@ -74,47 +74,20 @@ def send_signed(
                 "detail": describe_egress_error(error),
             },
         )
+        was_sent = isinstance(error, CallFailed) and error.was_sent
         cause = classify_egress_error(error)
-        is_blocked = cause is NetworkCause.BLOCKED
-        outcome = DeliveryOutcome.BLOCKED if is_blocked else DeliveryOutcome.FAILED
-        return delivery.DeliveryResult(
-            outcome, None, clock() - started, cause=cause, request_headers=headers
-        )
+        return Reply(None, egress.clock() - started, cause, was_sent, request_headers=headers)
     text = hide_values(response.body.decode(errors="replace"), message.gateway_headers)
-    result = delivery.DeliveryResult(
-        delivery.classify_status(response.status, carried_event=reader is not None),
+    reported = reader.read(response) if reader and OUTCOME_HEADER in response.headers else None
+    if reported and isinstance(reported.settlement, Ack) and not response.ok:
+        reported = None  # An error status never completes an event.
+    answered_at = message.now + timedelta(seconds=response.seconds)
+    return Reply(
         response.status,
         response.seconds,
-        delivery.parse_retry_after(response, message.now),
+        retry_after_seconds=parse_retry_after(response.headers.get("retry-after", ""), answered_at),
         request_headers=headers,
-        response_body=text.encode()[:KEPT_BODY_BYTES],
+        body=text.encode()[:KEPT_BODY_BYTES],
         reports_outage=response.headers.get(OUTCOME_HEADER) == "outage",
+        reported=reported,
     )
-    if not result.is_unanswered:
-        message.group.answered_at = egress.clock()
-    return result if reader is None else _add_handler_outcome(result, response, reader)
-
-
-def _add_handler_outcome(
-    result: delivery.DeliveryResult, response: EgressResponse, reader: OutcomeReader
-) -> delivery.DeliveryResult:
-    """Add the outcome that the response reports. An error status never completes an event."""
-    if OUTCOME_HEADER not in response.headers:
-        return result
-    if result.outcome in (DeliveryOutcome.ACCEPTED, DeliveryOutcome.GONE):
-        return result
-    reported = reader.read(response)
-    match reported.settlement:
-        case Release(outage=str()):
-            outcome = DeliveryOutcome.FAILED
-        case _ if result.reports_outage:  # An outage needs no valid body.
-            return replace(result, outcome=DeliveryOutcome.FAILED)
-        case Ack() if not response.ok:
-            return result
-        case Ack():
-            outcome = DeliveryOutcome.DELIVERED
-        case Release(error=None):
-            outcome = DeliveryOutcome.RELEASED
-        case _:
-            outcome = DeliveryOutcome.REFUSED
-    return replace(result, outcome=outcome, reported=reported)

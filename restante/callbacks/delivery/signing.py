@@ -20,7 +20,6 @@ from joserfc.jwk import OKPKey
 
 from restante.auth.signatures.base import Component, ParsedSignature, RawRequest, signature_base
 from restante.callbacks.secrets import decode_key
-from restante.egress.connection import RequestGroup
 from restante.egress.url import Target
 from restante.storage.clock import to_unix_time
 
@@ -49,7 +48,6 @@ class Message:
     _: KW_ONLY
     timeout_seconds: int
     gateway_headers: Mapping[str, str] = field(repr=False)
-    group: RequestGroup = field(default_factory=RequestGroup)
 
 
 def build_signed_headers(

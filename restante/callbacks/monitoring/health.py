@@ -17,12 +17,18 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.callbacks.access import list_callback_projects, load_active_agents
 from restante.callbacks.callbacks import list_for_review
-from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
+from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempts, may_diagnose
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.rows import select_by_event_id
 from restante.lifecycle import State
 from restante.models.accounts import Client
-from restante.models.callbacks import Callback, CallbackAttempt, CallbackStatus, NetworkCause
+from restante.models.callbacks import (
+    Callback,
+    CallbackAttempt,
+    CallbackStatus,
+    DeliveryOutcome,
+    NetworkCause,
+)
 from restante.models.inbox import InboxEvent
 from restante.models.types import not_null
 from restante.permissions.roles import Permission
@@ -45,9 +51,13 @@ class Condition(StrEnum):
     AGENT_PAUSED = "agent_paused"
     MISSING_SCOPES = "missing_scopes"
     FAILING = "failing"
-    RESUMED = "resumed"  # The last attempt failed, but that was before a suspension.
+    EVENT_FAILED = "event_failed"  # The endpoint is up, and the last event used an attempt.
+    RESUMED = "resumed"  # The last attempt failed, but that was before a suspension or a restart.
     NEVER_DELIVERED = "never_delivered"
     HEALTHY = "healthy"
+
+
+_WAITING = (Condition.FAILING, Condition.EVENT_FAILED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +68,8 @@ class Health:
         projects: The slugs of the projects that the agent's grants let the callback receive.
         recent: Up to `WINDOW` attempts, newest first.
         failures: The latest run of unsuccessful attempts among them.
-        next_retry_at: When the backoff of the callback or of a rejected event ends, if it is
-            failing and that time is in the future.
+        next_retry_at: When the wait of the callback or of a failed event ends, if that time is in
+            the future.
         challenge_cause: Why the last challenge got no response, if the reader may know.
     """
 
@@ -73,8 +83,8 @@ class Health:
 
     @property
     def successes(self) -> int:
-        """Return how many of the recent attempts succeeded."""
-        return sum(attempt.succeeded for attempt in self.recent)
+        """Return how many of the recent attempts reached the handler."""
+        return sum(attempt.reached_handler for attempt in self.recent)
 
 
 def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback]) -> list[Health]:
@@ -90,7 +100,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     rejected = {
         hook.id: event_ids_of(latest_failures(attempts[hook.id]))
         for hook in hooks
-        if (hook.rejections or hook.failures) and (hook.next_try_at or now) <= now
+        if (hook.next_try_at or now) <= now
     }
     delays = _load_delays(session, set().union(*rejected.values()))
     for hook in hooks:
@@ -104,7 +114,6 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
         recent = attempts[hook.id]
         failures = latest_failures(recent)
         condition = _classify(hook, recent, next((c for c in obstacles if obstacles[c]), None), now)
-        is_failing = condition is Condition.FAILING
         retries = [hook.next_try_at, *map(delays.get, rejected.get(hook.id, ()))]
         next_retry = min((at for at in retries if at and at > now), default=None)
         found.append(
@@ -114,7 +123,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
                 tuple(project.slug for project in projects),
                 recent,
                 failures,
-                next_retry if is_failing else None,
+                next_retry if condition in _WAITING else None,
                 hook.challenge_cause if is_allowed else None,
             )
         )
@@ -126,7 +135,7 @@ class UnhealthyCallbacks:
     """Up to `limit` callbacks of each kind that needs attention, oldest first.
 
     Attributes:
-        failing: Active callbacks whose last delivery or last challenge failed.
+        failing: Active callbacks whose endpoint or last challenge failed.
         challenge_failed: Callbacks that cannot be approved, because their challenge failed.
     """
 
@@ -176,10 +185,10 @@ def load_recent_attempts(
     query = query.join_from(
         latest, CallbackAttempt, latest.c.attempt_id == CallbackAttempt.attempt_id
     )
-    for attempt in session.scalars(query.order_by(latest.c.attempt_id.desc())):
-        hook = approved[attempt.callback_id]
-        if attempt.at >= not_null(hook.approved_at):
-            found[hook.id].append(disclose_attempt(attempt, with_cause=may_diagnose(admin, hook)))
+    rows = session.scalars(query.order_by(latest.c.attempt_id.desc())).all()
+    for hook in approved.values():
+        own = [r for r in rows if r.callback_id == hook.id and r.at >= not_null(hook.approved_at)]
+        found[hook.id] = disclose_attempts(session, own, with_cause=may_diagnose(admin, hook))
     return found
 
 
@@ -206,14 +215,17 @@ def _classify(
         return Condition.VERIFYING if is_running else Condition.CHALLENGE_FAILED
     if hook.status is not CallbackStatus.ACTIVE:
         return Condition(hook.status.value)
-    if obstacle is not None:
-        return obstacle
-    if hook.failures or hook.rejections:
+    return obstacle or _classify_active(hook, next(iter(recent), None), now)
+
+
+def _classify_active(hook: Callback, latest: DeliveryAttempt | None, now: datetime) -> Condition:
+    used_attempt = latest is not None and latest.outcome is DeliveryOutcome.REFUSED
+    if hook.is_paused or (hook.failures and not used_attempt):
         return Condition.FAILING
     if hook.challenge_reason is not None:
         return Condition.CHALLENGE_FAILED
-    if recent and not recent[0].succeeded:
-        return Condition.RESUMED
+    if latest is not None and not latest.succeeded:
+        return Condition.EVENT_FAILED if used_attempt else Condition.RESUMED
     has_delivered = hook.delivered_at is not None and hook.delivered_at >= (hook.approved_at or now)
     return Condition.HEALTHY if has_delivered else Condition.NEVER_DELIVERED
 

@@ -11,23 +11,25 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 import orjson
+from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import callbacks
+from restante.callbacks.delivery.attempt_log import build_attempt
 from restante.callbacks.delivery.excerpts import store_excerpt
+from restante.callbacks.delivery.rules import decide_without_event
 from restante.callbacks.delivery.sending import send_signed
 from restante.callbacks.delivery.signing import Message, WebhookKeys
-from restante.callbacks.monitoring.attempts import insert_attempt
 from restante.callbacks.monitoring.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
 from restante.ids import Prefix, encode_id, new_id, parse_id
 from restante.inbox.state.timers import end_retry_delays
-from restante.models.callbacks import Callback, CallbackStatus, Circuit
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackStatus
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.transaction import Database
@@ -104,13 +106,14 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
         if not current.is_approved or current.url != hook.url:
             raise CallbackConflict("The callback changed before the test delivery was sent.")
 
-    result = send_signed(egress, hook, test, before_send=lambda: database.run(check_approval))
+    reply = send_signed(egress, hook, test, before_send=lambda: database.run(check_approval))
 
     def store(session: Session) -> None:
         callbacks.lock_callback(session, hook.tenant_id, hook.id)
-        at = database_now(session)
-        insert_attempt(session, test.attempt_id, hook.id, result, at=at, attempt=1, is_test=True)
-        store_excerpt(session, test.attempt_id, hook.id, result.response_body)
+        outcome = decide_without_event(reply).outcome
+        row = build_attempt(test.attempt_id, hook.id, reply, outcome, database_now(session))
+        session.execute(insert(CallbackAttempt).values(**row, attempt=1, is_test=True))
+        store_excerpt(session, test.attempt_id, hook.id, reply.body)
 
     database.run(store)
 
@@ -118,8 +121,7 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
 def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
     """End the backoff of a callback and of the events that it last failed to deliver.
 
-    Every relay polls for due callbacks, so one of them sends the next delivery within a second or
-    two. A running lease is left alone.
+    A paused callback must still pass a challenge first. A running lease is left alone.
 
     Returns:
         Whether anything was waiting. If not, nothing is changed, counted or audited.
@@ -137,13 +139,14 @@ def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
     hook, now = callbacks.lock_callback(session, admin.tenant_id, hook.id), database_now(session)
     if hook.status is not CallbackStatus.ACTIVE:
         raise CallbackConflict("Only an active callback can be retried.")
-    # No relay holds a lease while the circuit is open. Otherwise, `due_at` can be a lease's expiry.
-    is_waiting = hook.circuit is Circuit.OPEN and (hook.next_try_at or now) > now
+    is_waiting = (hook.next_try_at or now) > now
     if not is_waiting and not requeued:
         return False
     _count_use(session, hook, now)
     if is_waiting:
-        hook.due_at = hook.retry_at = now
+        if hook.due_at == hook.retry_at:  # Otherwise, `due_at` is the end of a lease.
+            hook.due_at = now
+        hook.retry_at = now
         session.flush()
     admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
     return True

@@ -121,10 +121,7 @@ def _apply_pass(hook: Callback, endpoint: VerifiedEndpoint | None, now: datetime
     if hook.status is CallbackStatus.ACTIVE:
         hook.challenge_due_at = now + RECHALLENGE_INTERVAL
     if endpoint is not None:
-        hook.challenge_address_class = endpoint.address
-        hook.challenge_certificate_names = endpoint.certificate_names
-        hook.challenge_certificate_expires_at = endpoint.certificate_expires_at
-        hook.challenge_latency_ms = endpoint.latency_ms
+        hook.endpoint = endpoint
 
 
 def _apply_failure(

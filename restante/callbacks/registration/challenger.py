@@ -24,7 +24,6 @@ from restante.callbacks.challenge import (
     ChallengeFailure,
     check_response,
 )
-from restante.callbacks.delivery.messages import classify_status
 from restante.callbacks.registration import approval, manage, refusals
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
@@ -37,7 +36,6 @@ from restante.models.callbacks import (
     AddressClass,
     Callback,
     CallbackStatus,
-    DeliveryOutcome,
     NetworkCause,
     VerifiedEndpoint,
 )
@@ -53,6 +51,9 @@ UNREACHABLE_SECONDS = 5.5
 """Every network failure is reported after this time, so that timing does not reveal its cause."""
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
+
+_WRONG_ANSWERS = frozenset({400, 409, 410, 413, 422})
+"""Any other error status can come from a proxy whose endpoint is down."""
 
 Sleep = Callable[[float], None]
 
@@ -184,8 +185,10 @@ class Challenger:
             raise _challenge_error(hook)
         return hook
 
-    def post(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
-        """Send a challenge and check the response."""
+    def post(
+        self, tenant_id: bytes, challenge: Challenge, *, keep_alive: bool = False
+    ) -> approval.ChallengeResult:
+        """Send a challenge and check the response. `keep_alive` shares the deliveries' connections."""
         is_named = self.policy.is_explicitly_allowed(parse_url(challenge.url), Purpose.CALLBACK)
         try:
             response = self.egress.send(
@@ -194,6 +197,7 @@ class Challenger:
                 headers={**challenge.gateway_headers, "Content-Type": "application/json"},
                 body=challenge.body,
                 total_seconds=CHALLENGE_TIMEOUT_SECONDS,
+                keep_for=challenge.callback_id if keep_alive else None,
                 tenant_id=tenant_id,
             )
         except (EgressRefused, CallFailed) as error:
@@ -206,7 +210,7 @@ class Challenger:
             )
         reason = check_response(challenge, response)
         endpoint = None if reason else describe_endpoint(self.policy, challenge.url, response)
-        is_down = classify_status(response.status) is DeliveryOutcome.FAILED
+        is_down = not response.ok and response.status not in _WRONG_ANSWERS
         shows_status = is_named and reason is ChallengeFailure.STATUS
         detail = refusals.explain_status(response.status) if shows_status else None
         return approval.ChallengeResult(reason, endpoint, is_down=is_down, detail=detail)

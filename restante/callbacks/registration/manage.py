@@ -32,7 +32,6 @@ from restante.ids import new_id
 from restante.models.callbacks import (
     Callback,
     CallbackAttempt,
-    CallbackFailure,
     CallbackMode,
     CallbackStatus,
 )
@@ -274,9 +273,7 @@ def prune_callbacks(session: Session) -> int:
     ids = select(Callback.callback_id).where(
         Callback.removed_at < cutoff, not_suspended(Callback), ~has_attempts.exists()
     )
-    return prune_by_id(
-        session, ids.order_by(Callback.removed_at).limit(100), CallbackFailure, Callback
-    )
+    return prune_by_id(session, ids.order_by(Callback.removed_at).limit(100), Callback)
 
 
 def _describe_config(config: CallbackConfig) -> str:

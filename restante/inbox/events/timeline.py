@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from restante.ids import Prefix, new_id, parse_id
 from restante.models.inbox import EventFailure, EventHistory
 from restante.storage.clock import format_timestamp
+from restante.storage.loading import count_rows
 from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
 
 MAX_TIMELINE_ENTRIES = 50
@@ -102,6 +103,27 @@ def is_erased(session: Session, event_id: bytes) -> bool:
     """Return whether an event was erased. Nothing is added to its timeline after that."""
     query = select(EventHistory.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
     return session.execute(query).first() is not None
+
+
+def count_outages(session: Session, event_id: bytes) -> int:
+    """Return how often an event was released during an outage, as far as its timeline reaches."""
+    query = select(EventHistory.entry_id).filter_by(event_id=event_id, kind=TimelineKind.OUTAGE)
+    return count_rows(session, query)
+
+
+def load_error_codes(
+    session: Session, event_ids: Collection[bytes]
+) -> dict[tuple[bytes, int], str | None]:
+    """Return the codes of these events' failed attempts, by event id and claim generation."""
+    if not event_ids:
+        return {}
+    entry = EventHistory
+    code = case((entry.kind == TimelineKind.REJECTED, "rejected"), else_=entry.reason)
+    query = select(entry.event_id, entry.generation, code).where(
+        entry.event_id.in_(sorted(event_ids)),
+        entry.kind.in_((TimelineKind.RELEASED, TimelineKind.REJECTED)),
+    )
+    return {(event_id, generation): text for event_id, generation, text in session.execute(query)}
 
 
 def find_question(session: Session, event_id: bytes, generation: int) -> str | None:

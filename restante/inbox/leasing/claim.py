@@ -7,7 +7,7 @@ and `claim` serves a single claim for callers inside the server.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
@@ -62,7 +62,8 @@ class ClaimOptions:
         prefetch: How many more events may be added, to wait in the worker behind those.
         probe: Take the least recently claimed event first. The candidates are the first and the
             last `PROBE_CANDIDATES` events, so that no run of bad events can hide all others.
-        choose: A function that picks the events to take from the locked candidates.
+        hold_seconds: Keep the lease for at least this long, as if it were renewed at once. The
+            claimed events still show `lease_seconds`.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
         resumable: The worker resumes its leases if they lapse (see `events.lapses`).
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
@@ -74,8 +75,8 @@ class ClaimOptions:
     limit: int = 10
     prefetch: int = 0
     probe: bool = False
-    choose: Callable[[Sequence[EventRow]], Sequence[EventRow]] | None = None
     lease_seconds: int = 60
+    hold_seconds: int = 0
     consumer: str | None = None
     claim_id: str | None = None
     resumable: bool = False
@@ -312,8 +313,6 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
         queue = remaining
         if item.request.probe:
             queue = sorted(remaining, key=lambda row: (bool(row.claimed_at), row.claimed_at))
-        if item.request.choose is not None:
-            queue = list(item.request.choose(queue))
         wanted = queue[: min(inbox.count_wanted(item.request), inbox.allowance)]
         item.events = _fit_page(
             session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)
@@ -351,7 +350,8 @@ def _grant_leases(session: Session, claims: Sequence[Claim], now: datetime) -> N
     """Lease the events that the claims have taken, and record the claims' traces."""
     changes, traces = [], []
     for item in claims:
-        consumer, trace, end = item.request.consumer, item.request.traceparent, item.lease_end(now)
+        consumer, trace = item.request.consumer, item.request.traceparent
+        end = max(item.lease_end(now), now + timedelta(seconds=item.request.hold_seconds))
         lease = NewLease(consumer or "", item.id.ref, now, end, item.request.resumable)
         changes += [Change(row, Trigger.CLAIM, State.CLAIMED, end, lease) for row in item.events]
         if trace is not None:

@@ -25,6 +25,7 @@ from restante.inbox.events.failures import Failure, FailureOutcome
 from restante.inbox.events.kept_payloads import keep_payloads
 from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Publication
+from restante.inbox.events.retries import choose_delay
 from restante.inbox.events.runs import ClaimReport, RunReport, save_runs
 from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.live_claims import claimed_by
@@ -73,6 +74,9 @@ class Release:
 
     `ask` is a question for one recipient, and excludes both and the delay. An empty project stands
     for the event's. Pass such a release to `ask.ask_and_wait`, which sets `question_id`.
+
+    Only callbacks use the last two fields. `outage_error` becomes the event's last error without
+    counting as an attempt. `min_delay_seconds` is a lower bound for the retry delay after `error`.
     """
 
     event_id: bytes
@@ -83,6 +87,8 @@ class Release:
     run: RunReport | None = None
     ask: Publication | None = None
     question_id: bytes | None = None
+    outage_error: Failure | None = None
+    min_delay_seconds: float = 0
 
 
 @dataclass(slots=True)
@@ -291,12 +297,16 @@ def _decide(
     delay, error = settlement.delay_seconds, settlement.error
     not_before = None if delay is None else now + timedelta(seconds=delay)
     if error is not None:
+        if shortest := timedelta(seconds=settlement.min_delay_seconds):
+            not_before = now + max(choose_delay(row, Trigger.FAIL), shortest)
         return transitions.decide(
             row, Trigger.FAIL, now, not_before=not_before, failure=error, note=error.code
         )
-    if settlement.outage:
-        change = transitions.decide(row, Trigger.RELEASE, now, not_before=not_before)
-        return not_null(change)._replace(outage=settlement.outage)
+    if settlement.outage or settlement.outage_error:
+        change = transitions.decide(
+            row, Trigger.RELEASE, now, not_before=not_before, failure=settlement.outage_error
+        )
+        return not_null(change)._replace(is_outage=True, outage=settlement.outage)
     limit = context(session).limits.max_releases
     return transitions.decide(row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit)
 

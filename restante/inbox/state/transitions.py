@@ -84,7 +84,8 @@ class Change(NamedTuple):
         not_before: The end of the delay, for the state `DELAYED`.
         note: The caller's text for the timeline. It is also the `reason`, unless the server has one.
         actor: The public id of the client or member that made the change.
-        outage: The reason, for a release during an outage.
+        is_outage: This is a release during an outage. It uses no attempt, even with a `failure`.
+        outage: The reason that the agent gave for that outage.
         is_provisional: The lease has lapsed, and its holder has said that it will resume.
         question_id: The question that the event starts to wait for.
     """
@@ -101,6 +102,7 @@ class Change(NamedTuple):
     not_before: datetime | None = None
     note: str | None = None
     actor: str | None = None
+    is_outage: bool = False
     outage: str | None = None
     is_provisional: bool = False
     question_id: bytes | None = None
@@ -379,10 +381,10 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
         return columns._replace(
             expires_at=expires_at, attempts=0, releases=0, asks=0, redriven=True, superseded=False
         )
-    if change.failure is not None:
+    if change.failure is not None and not change.is_outage:
         return columns._replace(releases=0)
     if trigger is Trigger.RELEASE:
-        releases = 0 if change.not_before or change.outage else row.releases + 1
+        releases = 0 if change.not_before or change.is_outage else row.releases + 1
         return columns._replace(attempts=row.attempts - 1, releases=releases)
     if trigger is Trigger.ANSWER:  # The agent is not to blame for the time until now.
         return columns._replace(not_before=now)
@@ -518,12 +520,12 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
     entries = []
     for change in [change for change in changes if change.trigger in _TIMELINE_KINDS]:
         row = change.row
-        kind = TimelineKind.OUTAGE if change.outage else _TIMELINE_KINDS[change.trigger]
+        kind = TimelineKind.OUTAGE if change.is_outage else _TIMELINE_KINDS[change.trigger]
         kind = TimelineKind.ASKED if change.question_id else kind
         consumer = row.consumer if change.trigger in _CLAIM_ENDS else None
         entry = TimelineEntry(row.event_id, kind, row.claim_generation, consumer or None)
         entries.append(entry._replace(reason=change.note, actor=change.actor))
-        if failure := change.failure:
+        if (failure := change.failure) and not change.is_outage:
             entries[-1] = entries[-1]._replace(outcome=failure.outcome, reference=failure.reference)
         if change.state is State.QUARANTINED:
             entries.append(entry._replace(kind=TimelineKind.QUARANTINED, reason=change.reason))

@@ -9,7 +9,7 @@ import orjson
 import pytest
 from sqlalchemy import select
 
-from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.headers import hide_values
 from restante.callbacks.secrets import CallbackSecrets
 from restante.models.callbacks import Callback

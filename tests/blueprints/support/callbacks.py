@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any
 
 from restante.auth.server_keys import ServerKeys
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.relay import Relay
-from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.secrets import CallbackSecrets, compute_challenge_response
 from restante.egress.addresses import Address

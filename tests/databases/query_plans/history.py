@@ -30,7 +30,6 @@ HISTORY: dict[str, dict[str, Any]] = {
     "audit_entry": {},
     "callback_attempt": {},
     "callback_challenge": {},
-    "callback_failure": {},
     "callback_response": {},
     "claim_record": {},
     "event_correlation": {},

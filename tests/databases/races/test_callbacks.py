@@ -13,7 +13,7 @@ from restante.accounts import caps
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import messages as delivery
-from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.registration import manage
 from restante.callbacks.registration.manage import CallbackConfig, check_callback_url
 from restante.egress.policy import Policy

@@ -13,8 +13,8 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks.callbacks import CallbackTransition, lock_callback
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.relay import Relay
-from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.registration.approval import apply_decision
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.registration.manage import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from restante.callbacks.delivery.scheduler import (
+from restante.callbacks.delivery.capacity import (
     MAX_DEGRADED_LEASES,
     MAX_LEASES,
     MAX_TENANT_LEASES,

@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.callbacks.callbacks import CallbackTransition
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.relay import run_in_order
-from restante.callbacks.delivery.scheduler import Capacity
 from restante.egress.connection import Deadline
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded

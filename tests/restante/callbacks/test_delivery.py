@@ -11,9 +11,10 @@ from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.messages import LeaseEnded, prepare_batch
 from restante.callbacks.delivery.open_requests import can_send_more
-from restante.callbacks.delivery.scheduler import Capacity, renew_lease
+from restante.callbacks.delivery.scheduler import renew_lease
 from restante.callbacks.monitoring.attempts import end_lease
 from restante.callbacks.registration import manage
 from restante.context import Limits

@@ -10,8 +10,8 @@ import pytest
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import sending
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.messages import prepare_batch
-from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.errors import ChallengeFailed, Overloaded
 from tests.blueprints.support.callbacks import right

@@ -14,7 +14,8 @@ from http_message_signatures import HTTPMessageVerifier, HTTPSignatureKeyResolve
 from joserfc.jwk import OKPKey
 from requests import Request
 
-from restante.callbacks.delivery.messages import classify_status, compute_backoff, parse_retry_after
+from restante.callbacks.delivery.messages import classify_status, compute_backoff
+from restante.callbacks.delivery.reply import parse_retry_after
 from restante.callbacks.delivery.signing import WebhookKeys, build_signed_headers
 from restante.callbacks.secrets import decode_key
 from restante.egress.client import EgressResponse

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.delivery.capacity import Capacity
 from restante.egress.errors import CallFailed, FailureCause
 from restante.storage.clock import database_now
 from restante_server.jobs.callbacks import WebhookJob, start_threads

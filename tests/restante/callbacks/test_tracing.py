@@ -8,7 +8,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
-from restante.callbacks.delivery.relay import Relay, untraced
+from restante.callbacks.delivery.relay import Relay
+from restante.callbacks.delivery.sender import untraced
 from restante.egress.errors import FailureCause
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import CallbackMode

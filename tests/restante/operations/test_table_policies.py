@@ -8,7 +8,8 @@ from collections import defaultdict
 import pytest
 from sqlalchemy import Table, func, select
 
-from restante.callbacks.delivery.scheduler import Capacity, lease_callbacks
+from restante.callbacks.delivery.capacity import Capacity
+from restante.callbacks.delivery.scheduler import lease_callbacks
 from restante.models import metadata
 from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, InboxEvent
 from restante.models.policies import POLICIES, NotPruned, PrunedBy

@@ -21,7 +21,7 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import event
 
-from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.delivery.capacity import Capacity
 from restante.inbox.state import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item

@@ -13,7 +13,7 @@ import trustme
 from sqlalchemy import update
 from standardwebhooks import Webhook
 
-from restante.callbacks.delivery.scheduler import Capacity
+from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.monitoring.manual import BURST
 from restante.callbacks.registration.challenger import Challenger
 from restante.models.callbacks import Callback

@@ -1,0 +1,208 @@
+"""The one transaction of a delivery loop: settle the finished requests, and claim the next ones.
+
+The callback's row is read first without a lock, and locked last, after the events' rows. If the
+lease has ended in between, the transaction runs again and only settles.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+import orjson
+from sqlalchemy import LargeBinary, bindparam, cast, func
+from sqlalchemy.orm import Session
+
+from restante.audit.chain import record
+from restante.audit.entries import SERVER, Action
+from restante.auth.server_keys import ServerKeys
+from restante.callbacks.access import list_callback_projects, load_active_agents
+from restante.callbacks.delivery import pacing, scheduler, settling
+from restante.callbacks.delivery.attempt_log import record_attempts
+from restante.callbacks.delivery.requests import HeldEvent, Request
+from restante.callbacks.delivery.rules import Effect
+from restante.callbacks.delivery.scheduler import CallbackLease
+from restante.callbacks.delivery.signing import Message, WebhookKeys
+from restante.callbacks.secrets import CallbackSecrets
+from restante.callbacks.suspension import suspend
+from restante.ids import Prefix, parse_id
+from restante.inbox.events import indexes
+from restante.inbox.leasing.claim import ClaimOptions, claim
+from restante.instrumentation import read_traceparent
+from restante.models.callbacks import Callback, CallbackMode
+from restante.models.inbox import InboxEvent, LeaseEntry
+from restante.models.types import not_null
+from restante.permissions.principal import Principal
+from restante.storage.clock import database_now
+from restante.storage.transaction import RetryTransaction
+
+RENEWALS_PER_LEASE = 4
+POLL_SECONDS = 1.0
+"""How often to claim while events wait at a limit, because nothing announces another's ack."""
+NOTIFY_INTERVAL = timedelta(seconds=1)
+"""The shortest time between two notifications, so that one covers a burst of events."""
+
+
+class NextStep(NamedTuple):
+    """The requests to start, and the longest wait until the next exchange.
+
+    Attributes:
+        is_full: Whether no new event can start before a request or the wait ends.
+    """
+
+    requests: Sequence[Request] = ()
+    wait_seconds: float = math.inf
+    is_full: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Exchange:
+    """One turn of a delivery loop.
+
+    Attributes:
+        requests: Copies of the finished and the open requests, oldest first.
+        allowance: The most requests that this process lets the callback start now.
+    """
+
+    lease: CallbackLease
+    keys: ServerKeys
+    secrets: CallbackSecrets
+    requests: Sequence[Request]
+    allowance: int
+
+    def run(self, session: Session) -> NextStep:
+        """Run the exchange. It ends the lease if no request is open afterwards."""
+        hook, now = scheduler.find_leased_callback(session, self.lease), database_now(session)
+        finished = [request for request in self.requests if request.is_finished]
+        lease_end, interval = (
+            now + scheduler.LEASE_DURATION,
+            scheduler.LEASE_DURATION / RENEWALS_PER_LEASE,
+        )
+        renews = hook is None or not_null(hook.due_at) <= lease_end - interval
+        settled_ids = settling.settle_requests(session, self.requests if renews else finished, now)
+        step = NextStep()
+        if hook is not None:
+            now = database_now(session)  # A pause must not end before its event's equal delay.
+            for request in finished:
+                pacing.apply_request(hook, request, now)
+            is_gone = any(r.ending and r.ending.decision.effect is Effect.SUSPEND for r in finished)
+            if not is_gone:
+                step = self._plan(session, hook, now)
+            if not step.requests and len(finished) == len(self.requests):
+                _end_lease(hook, now)
+            elif renews:
+                hook.due_at = lease_end
+            self._save(session, hook)
+            if is_gone:
+                _suspend(session, hook, now)
+        record_attempts(session, hook or self.lease.callback, finished, settled_ids, now)
+        return step._replace(wait_seconds=min(step.wait_seconds, interval.total_seconds()))
+
+    def _plan(self, session: Session, hook: Callback, now: datetime) -> NextStep:
+        """Choose what to send. The agent's status and grants are checked each time."""
+        if wait_seconds := pacing.compute_wait(hook, now):
+            return NextStep(wait_seconds=wait_seconds)
+        still_open = [request for request in self.requests if not request.is_finished]
+        if self.allowance <= 0 or any(request.event is None for request in still_open):
+            return NextStep()
+        agent = load_active_agents(session, [hook.agent_id]).get(hook.agent_id)
+        if agent is None or not list_callback_projects(agent, hook):
+            return NextStep(is_full=False)
+        if hook.is_paused:
+            return NextStep([Request(self._build_message(session, hook), agent)])
+        if hook.mode is CallbackMode.NOTIFY:
+            return NextStep(self._build_notification(session, hook, agent, now))
+        room = min(self.allowance, hook.request_limit - len(still_open))
+        return self._claim(session, hook, agent, room) if room > 0 else NextStep()
+
+    def _claim(self, session: Session, hook: Callback, agent: Principal, room: int) -> NextStep:
+        # An event that the endpoint has accepted with 202 keeps its place until it is settled.
+        consumer = f"callback:{hook.public_id}"
+        held = session.execute(_COUNT_HELD, {"agent": agent.id, "name": consumer.encode()})
+        limit = min(room, hook.max_in_flight - held.scalar_one())
+        if limit <= 0:
+            return NextStep(wait_seconds=POLL_SECONDS)
+        options = ClaimOptions(
+            projects=list_callback_projects(agent, hook),
+            limit=limit,
+            probe=hook.failures > 1,  # As a worker does in an outage, try other events first.
+            lease_seconds=settling.EVENT_LEASE_SECONDS,
+            hold_seconds=settling.compute_hold(hook.timeout_seconds),
+            consumer=consumer,
+            count_cap=1,
+        )
+        claimed, requests = claim(session, agent, options), []
+        if claimed.events:
+            message = self._build_message(session, hook)
+            requests = [_build_delivery(message, agent, body) for body in claimed.events]
+        if len(requests) == room:
+            return NextStep(requests)
+        return NextStep(requests, POLL_SECONDS if claimed.claimable else math.inf, is_full=False)
+
+    def _build_notification(
+        self, session: Session, hook: Callback, agent: Principal, now: datetime
+    ) -> list[Request]:
+        """Return a notification if one is due. A lease sends at most one."""
+        if any(request.cursor is not None for request in self.requests):
+            return []
+        head = scheduler.find_work(session, [hook], {agent.id: agent}, now).get(hook.id)
+        if head is None:
+            return []
+        notice = {"type": "inbox_updated", "agent_id": agent.public_id, "cursor_hint": head}
+        message = replace(
+            self._build_message(session, hook),
+            message_id=f"{hook.public_id}_{self.lease.generation}",
+            body=orjson.dumps(notice),
+        )
+        return [Request(message, agent, cursor=head)]
+
+    def _build_message(self, session: Session, hook: Callback) -> Message:
+        """Return an empty message with the callback's current keys and settings."""
+        now = database_now(session)
+        kid, key = self.keys.get_signing_key(session, now)
+        signer = WebhookKeys(kid, key, self.secrets.load_live(session, hook.id, now))
+        headers = self.secrets.read_headers(hook)
+        return Message(
+            "", b"", signer, now, timeout_seconds=hook.timeout_seconds, gateway_headers=headers
+        )
+
+    def _save(self, session: Session, hook: Callback) -> None:
+        if not scheduler.is_current(session, self.lease, locked=True):
+            raise RetryTransaction
+        session.add(hook)
+        session.flush()
+
+
+def _build_delivery(message: Message, agent: Principal, body: bytes) -> Request:
+    fields = orjson.loads(body)
+    event = HeldEvent(
+        parse_id(Prefix.EVENT, fields["event_id"]),
+        agent.projects[fields["project"]].id,
+        fields["claim_generation"],
+        fields["attempts"],
+        read_traceparent(fields["traceparent"]),
+    )
+    return Request(replace(message, message_id=fields["event_id"], body=body), agent, event)
+
+
+def _end_lease(hook: Callback, now: datetime) -> None:
+    hook.lease_generation += 1
+    if pacing.compute_wait(hook, now):
+        hook.due_at = hook.retry_at
+    else:
+        hook.due_at = now + NOTIFY_INTERVAL if hook.mode is CallbackMode.NOTIFY else now
+
+
+def _suspend(session: Session, hook: Callback, now: datetime) -> None:
+    reason = "the endpoint returned 410 Gone"
+    suspend(session, hook, reason, now)
+    record(session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason)
+
+
+_COUNT_HELD = indexes.select_events(LeaseEntry.__table__, func.count()).where(
+    LeaseEntry.recipient_id == bindparam("agent"),
+    cast(InboxEvent.consumer, LargeBinary) == bindparam("name"),
+)

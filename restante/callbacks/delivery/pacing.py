@@ -1,0 +1,103 @@
+"""Decide when a callback may send, and how many requests at once. This module does no I/O.
+
+A callback starts with `max_in_flight` places. Each request that is unanswered, pauses the callback
+or gets 429 takes away a quarter of them, and every two answers give one back.
+
+An endpoint with too few threads queues its requests until they time out. So for a while after a
+timeout, only the answers that took less than half of the timeout count.
+"""
+
+from __future__ import annotations
+
+import random
+from datetime import datetime, timedelta
+
+from restante.callbacks.delivery.reply import MAX_DELAY_SECONDS
+from restante.callbacks.delivery.requests import Ending, Request
+from restante.callbacks.delivery.rules import Effect
+from restante.callbacks.registration.approval import ChallengeResult
+from restante.models.callbacks import Callback, CallbackMode, Circuit
+
+WAITS_SECONDS = (1, 2, 6, 20, 30)
+"""How long a callback sends nothing after each consecutive failure. The last value repeats."""
+LIMIT_FACTOR = 0.75
+LIMIT_STEP = 0.5
+CAUTION_TIMEOUTS = 20
+"""How long slow answers give no place back, as a multiple of the callback's timeout."""
+
+
+def apply_request(hook: Callback, request: Request, now: datetime) -> None:
+    """Update a callback with a request that has finished."""
+    if request.ending is not None and request.ending.decision.effect is not None:
+        _apply_effect(hook, request.ending, now)
+        _adjust_limit(hook, request.ending, now)
+        if request.ending.decision.outcome.is_success:
+            hook.delivered_at, hook.notified_cursor = now, request.cursor
+    if request.challenge is not None:
+        _save_challenge(hook, request.challenge, now)
+        if request.is_challenge and request.challenge.reason is None:
+            hook.circuit, hook.retry_at = Circuit.HALF_OPEN, None
+        elif request.is_challenge:
+            _wait(hook, now)
+
+
+def compute_wait(hook: Callback, now: datetime) -> float:
+    """Return the seconds until the callback may send its next request, or 0."""
+    return max(0.0, ((hook.retry_at or now) - now).total_seconds())
+
+
+def compute_event_delay(earlier_outages: int, retry_after_seconds: float) -> float:
+    """Return the seconds that an event waits after a failure that uses no attempt.
+
+    The first time, the event keeps its turn. After that, the delay grows and other events pass.
+    """
+    return min(max(retry_after_seconds, 1) + 3.0**earlier_outages - 1, MAX_DELAY_SECONDS)
+
+
+def _apply_effect(hook: Callback, ending: Ending, now: datetime) -> None:
+    hook.last_duration_ms = round(ending.reply.seconds * 1000)
+    requested = ending.reply.retry_after_seconds
+    match ending.decision.effect:
+        case Effect.PAUSE:
+            hook.circuit = Circuit.OPEN
+            # If the request carried an event, Retry-After delays only that event.
+            _wait(hook, now, requested if hook.mode is CallbackMode.NOTIFY else 0)
+        case Effect.SLOW_DOWN:
+            _wait(hook, now, requested)
+        case Effect.GO_ON if hook.is_paused or compute_wait(hook, now):
+            hook.failures = 1  # The request started before this wait, so it cannot end it.
+        case Effect.GO_ON:
+            hook.circuit, hook.failures = Circuit.CLOSED, 0
+            hook.failing_since = hook.retry_at = None
+
+
+def _wait(hook: Callback, now: datetime, requested_seconds: float = 0) -> None:
+    """Make the callback wait. Requests that fail during the same wait count as one failure."""
+    seconds = compute_wait(hook, now)
+    if not seconds:
+        hook.failures += 1
+        hook.failing_since = hook.failing_since or now
+        jitter = random.uniform(1, 1.2)  # noqa: S311 - Jitter needs no secure randomness.
+        seconds = WAITS_SECONDS[min(hook.failures, len(WAITS_SECONDS)) - 1] * jitter
+    hook.retry_at = now + timedelta(seconds=max(seconds, requested_seconds))
+
+
+def _adjust_limit(hook: Callback, ending: Ending, now: datetime) -> None:
+    reply, limit = ending.reply, min(hook.reduced_limit or hook.max_in_flight, hook.max_in_flight)
+    if reply.is_timeout:
+        hook.timed_out_at = now
+    caution = timedelta(seconds=CAUTION_TIMEOUTS * hook.timeout_seconds)
+    is_cautious = hook.timed_out_at is not None and now < hook.timed_out_at + caution
+    if reply.is_unanswered or ending.decision.effect is not Effect.GO_ON:
+        limit = max(1, limit * LIMIT_FACTOR)
+    elif not is_cautious or reply.seconds < hook.timeout_seconds / 2:
+        limit += LIMIT_STEP
+    hook.reduced_limit = limit if limit < hook.max_in_flight else None
+
+
+def _save_challenge(hook: Callback, result: ChallengeResult, now: datetime) -> None:
+    """Keep the result for the callback's page. It never counts towards a suspension."""
+    hook.challenge_reason = result.reason and result.reason.value
+    hook.challenge_cause, hook.challenge_detail = result.cause, result.detail
+    if result.endpoint is not None:
+        hook.challenged_at, hook.endpoint = now, result.endpoint

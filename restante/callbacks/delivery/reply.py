@@ -1,0 +1,66 @@
+"""How a request to a callback's endpoint ended. These are only facts, and `rules` decides."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from http import HTTPStatus
+
+from restante.callbacks.delivery.outcomes import HandlerOutcome
+from restante.models.callbacks import NetworkCause
+
+MAX_DELAY_SECONDS = 14 * 60
+"""The longest wait after a failure. It leaves a minute to deliver within 15 minutes of its end."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """An endpoint's response, or the reason why there is none.
+
+    Attributes:
+        status: The HTTP status, or None if there was no response.
+        cause: Why there was no response.
+        was_sent: False if no connection could be opened, so that no handler has run.
+        retry_after_seconds: The delay that the endpoint requested.
+        request_headers: The headers that were signed and sent, including the signatures.
+        body: The first 4 KiB of the response.
+        reports_outage: Whether the response has the header `Restante-Outcome: outage`.
+        reported: The outcome that the handler put in the response.
+    """
+
+    status: int | None
+    seconds: float
+    cause: NetworkCause | None = None
+    was_sent: bool = True
+    retry_after_seconds: float = 0
+    request_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+    body: bytes = field(default=b"", repr=False)
+    reports_outage: bool = False
+    reported: HandlerOutcome | None = field(default=None, repr=False)
+
+    @property
+    def is_timeout(self) -> bool:
+        """Whether the server or a gateway stopped waiting for the endpoint."""
+        return self.cause is NetworkCause.TIMEOUT or self.status == HTTPStatus.GATEWAY_TIMEOUT
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether the handler may still be working on the request."""
+        return self.was_sent and (self.status is None or self.is_timeout)
+
+
+def parse_retry_after(text: str, now: datetime) -> float:
+    """Parse Retry-After (RFC 9110, section 10.2.3) into seconds, up to `MAX_DELAY_SECONDS`.
+
+    An invalid value gives 0.
+    """
+    if re.fullmatch(r"[0-9]+", text.strip()):
+        return min(float(text), MAX_DELAY_SECONDS)
+    try:
+        delay = parsedate_to_datetime(text).astimezone(UTC).replace(tzinfo=None) - now
+    except (ValueError, TypeError, OverflowError):
+        return 0
+    return min(max(delay.total_seconds(), 0), MAX_DELAY_SECONDS)

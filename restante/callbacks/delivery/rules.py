@@ -1,0 +1,72 @@
+"""Decide what a request's ending means for its event and for its callback.
+
+The decision depends only on that request, and never on other events. The same table is in
+docs/how-to/deliver-events-to-a-webhook.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import NamedTuple
+
+from restante.callbacks.delivery.reply import Reply
+from restante.inbox.leasing.settle import Reject, Release
+from restante.models.callbacks import DeliveryOutcome, NetworkCause
+
+EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
+USES_ATTEMPT, USES_NO_ATTEMPT = DeliveryOutcome.REFUSED, DeliveryOutcome.FAILED
+
+
+class Effect(Enum):
+    """What happens to the callback."""
+
+    GO_ON = auto()
+    SLOW_DOWN = auto()
+    PAUSE = auto()
+    SUSPEND = auto()
+
+
+class Decision(NamedTuple):
+    """What happens to the event and to the callback. `effect` is None if the server gave up first."""
+
+    outcome: DeliveryOutcome
+    effect: Effect | None
+
+
+def decide(reply: Reply, passes_challenge: Callable[[], bool]) -> Decision:
+    """Decide on a request that carried an event. `passes_challenge` sends the endpoint a challenge."""
+    if reply.status == 410:
+        return Decision(DeliveryOutcome.GONE, Effect.SUSPEND)
+    if answer := _read_answer(reply):
+        return Decision(answer, Effect.GO_ON)
+    if reply.status == 429:
+        return Decision(USES_NO_ATTEMPT, Effect.SLOW_DOWN)
+    if not reply.was_sent or reply.status == 503 or reply.reports_outage:
+        is_blocked = reply.cause is NetworkCause.BLOCKED
+        return Decision(DeliveryOutcome.BLOCKED if is_blocked else USES_NO_ATTEMPT, Effect.PAUSE)
+    if reply.status is None:  # The request timed out, or its connection was lost.
+        return Decision(USES_ATTEMPT, Effect.GO_ON if passes_challenge() else Effect.PAUSE)
+    if passes_challenge():
+        return Decision(USES_ATTEMPT, Effect.GO_ON)
+    return Decision(USES_NO_ATTEMPT, Effect.PAUSE)
+
+
+def decide_without_event(reply: Reply) -> Decision:
+    """Decide on a notification or a test delivery, for which every failure is the endpoint's."""
+    decision = decide(reply, passes_challenge=lambda: False)
+    return Decision(USES_NO_ATTEMPT, Effect.PAUSE) if decision.outcome is USES_ATTEMPT else decision
+
+
+def _read_answer(reply: Reply) -> DeliveryOutcome | None:
+    """Return the outcome of a response that is about the event, and None for any other."""
+    if reply.status == 202:
+        return DeliveryOutcome.ACCEPTED
+    if reply.status is None or reply.reports_outage:
+        return None
+    reported = reply.reported and reply.reported.settlement
+    if isinstance(reported, Release | Reject):
+        return USES_ATTEMPT if reported.error else DeliveryOutcome.RELEASED
+    if 200 <= reply.status < 300:
+        return DeliveryOutcome.DELIVERED
+    return USES_ATTEMPT if reply.status in EVENT_ERROR_STATUSES else None
