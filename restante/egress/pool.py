@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from dataclasses import dataclass
 
@@ -59,10 +60,16 @@ class ConnectionPool:
 
     def close_expired(self) -> None:
         """Close the connections that can no longer be used. Call this about once a second."""
-        now = self._clock()
+        self._close(self._clock())
+
+    def close_all(self) -> None:
+        """Close all idle connections."""
+        self._close(math.inf)
+
+    def _close(self, expired_by: float) -> None:
         with self._lock:
             for key, expiries in list(self._expiries.items()):
-                for opened in [opened for opened, at in expiries.items() if at <= now]:
+                for opened in [opened for opened, at in expiries.items() if at <= expired_by]:
                     del expiries[opened]
                     opened.connection.close()
                 if not expiries:

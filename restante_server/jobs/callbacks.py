@@ -74,6 +74,7 @@ class CallbackJob(Job):
     def finish(self) -> None:
         self.request_stop()  # The last pass may have started more loops.
         self._wait_for_loops(STOP_SECONDS)
+        self.dispatcher.sender.egress.pool.close_all()
 
     def run_once(self) -> JobResult:
         self.dispatcher.limits_turns = not self.is_looping

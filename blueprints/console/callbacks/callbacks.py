@@ -120,6 +120,7 @@ def _render_callback(
     return render_form(
         "console/callbacks/callback.html",
         error=error,
+        poll_url=url_for(".show", callback_id=callback_id, page=request.args.get("page")),
         callback=callback,
         health=health,
         agent_id=agent_id,

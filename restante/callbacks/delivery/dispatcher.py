@@ -65,7 +65,7 @@ class Dispatcher:
         self.sender = sender
         self.on_work: Callable[[], None] = lambda: None
         self.limits_turns = False
-        self._hub, self._start_thread = hub, start_thread
+        self._hub, self.start_thread = hub, start_thread
         self._watches: dict[bytes, _Watch] = {}
         self._lock = threading.Lock()
         self._loops: dict[bytes, DeliveryLoop] = {}
@@ -120,7 +120,7 @@ class Dispatcher:
             lambda s: scheduler.lease_callbacks(s, ids, capacity)
         )
         loops = [
-            DeliveryLoop(lease, self.sender, self._start_thread, self._get_allowance)
+            DeliveryLoop(lease, self.sender, self.start_thread, self._get_allowance)
             for lease in leases
         ]
         with self._lock:
@@ -129,7 +129,7 @@ class Dispatcher:
             for callback_id in set(ids) - {hook.id for hook in left}:
                 self._without_slot.pop(callback_id, None)
         for loop in loops:
-            self._start_thread(partial(self._run_loop, loop))
+            self.start_thread(partial(self._run_loop, loop))
         return loops
 
     def _run_loop(self, loop: DeliveryLoop) -> None:

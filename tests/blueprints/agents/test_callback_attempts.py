@@ -10,9 +10,9 @@ from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
+    deliver_once,
     http,
     registered,
-    run_relay_once,
 )
 from tests.blueprints.support.problems import problem
 from tests.support.jobs import make_job
@@ -32,14 +32,14 @@ def test_attempts_are_listed_newest_first_until_pruned(
     assert callback_agent.get(paths[0]).json == {"attempts": [], "next_page_token": None}
     (event,) = admin.publish(callback_agent)
     fake_receiver.receiver.answering = lambda _: http(b"secret text", status=503)
-    assert run_relay_once(fake_receiver) == 1
+    assert deliver_once(fake_receiver) == 1
     fake_receiver.names._answers = [["10.0.0.1"]]
     world.pass_time(5)
-    assert run_relay_once(fake_receiver) == 1
+    assert deliver_once(fake_receiver) == 1
     fake_receiver.names._answers = [["93.184.215.14"]]
     fake_receiver.receiver.answering = lambda _: http(b"")
     world.pass_time(9)
-    assert run_relay_once(fake_receiver) == 1
+    assert deliver_once(fake_receiver) == 1
     first = callback_agent.get(f"{paths[0]}?limit=2").json
     rest = callback_agent.get(f"{paths[0]}?limit=2&page_token={first['next_page_token']}").json
     reported: list[dict[str, Any]] = first["attempts"] + rest["attempts"]
@@ -82,7 +82,7 @@ def test_callback_reports_circuit_state_and_suspension(
     assert callback_agent.get(path).json["next_try_at"] is None
     admin.publish(callback_agent)
     fake_receiver.receiver.answering = lambda _: http(b"", status=500)
-    run_relay_once(fake_receiver)
+    deliver_once(fake_receiver)
     reported = callback_agent.get(path).json
     assert (reported["circuit"], reported["failures"]) == ("open", 1)
     assert reported["failing_since"] < reported["next_try_at"]

@@ -9,14 +9,12 @@ import orjson
 import pytest
 from sqlalchemy import select
 
-from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.headers import hide_values
 from restante.callbacks.secrets import CallbackSecrets
 from restante.models.callbacks import Callback
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
-from restante_server.jobs.callbacks import make_relay
 from tests.blueprints.console.support.callbacks import CallbackSetup
-from tests.blueprints.support.callbacks import URL, http, register, registered
+from tests.blueprints.support.callbacks import URL, deliver_once, http, register, registered
 from tests.blueprints.support.problems import problem
 from tests.support.serving import SECRET_KEY
 
@@ -32,10 +30,7 @@ RESERVED = [
 
 
 def deliver(webhook: CallbackSetup) -> None:
-    state = webhook.world.state
-    relay = make_relay(state.database, state.settings, state.challenger.egress)
-    (lease,) = relay.acquire_leases(Capacity()).leases
-    assert relay.run_lease(lease) == 1
+    assert deliver_once(webhook.outside) == 1
 
 
 def patch(webhook: CallbackSetup, callback_id: str, **fields: Any) -> Any:

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any
 
 from restante.auth.server_keys import ServerKeys
-from restante.callbacks.delivery.capacity import Capacity
-from restante.callbacks.delivery.relay import Relay
+from restante.callbacks.delivery.dispatcher import Dispatcher
+from restante.callbacks.delivery.sender import Sender
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.secrets import CallbackSecrets, compute_challenge_response
 from restante.egress.addresses import Address
@@ -20,6 +20,8 @@ from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
 from restante.models.auth import KeyPurpose
+from restante.notifications.hub import Hub
+from restante.storage.transaction import Database
 from tests.restante.egress.canned import PUBLIC, FakeResolver
 from tests.support.clock import FakeClock
 from tests.support.serving import SECRET_KEY
@@ -42,6 +44,11 @@ def right(secret: str = SECRET) -> Answering:
             {"challenge_response": compute_challenge_response(secret, told["challenge"])}
         ).encode()
     )
+
+
+def deliveries_get(response: bytes) -> Answering:
+    """Return a responder that passes challenges, and gives every other request this response."""
+    return lambda body: right()(body) if "challenge" in body else response
 
 
 @dataclass
@@ -85,6 +92,12 @@ class _FakeConnection:
             self._answer = self._receiver.answering(told)
         piece, self._answer = self._answer[:16384], self._answer[16384:]
         return piece
+
+    def is_idle(self) -> bool:
+        return False
+
+    def was_reset(self, wait_seconds: float) -> bool:
+        return False
 
     def close(self) -> None:
         pass
@@ -153,15 +166,20 @@ def decided(admin: Caller, callback_id: str, step: str) -> Any:
     return admin.post(f"admin/callbacks/{callback_id}/{step}", {"reason": "agreed"})
 
 
-def make_relay(fake_receiver: FakeReceiver) -> Relay:
-    state = fake_receiver.world.state
+def make_dispatcher(database: Database, egress: Egress, hub: Hub | None = None) -> Dispatcher:
+    """Return a dispatcher that runs its loops and their requests in turn, in the caller's thread."""
     keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
-    egress = state.challenger.egress
-    return Relay(
-        state.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=fake_receiver.clock
-    )
+    sender = Sender(database, egress, CallbackSecrets([SECRET_KEY]), keys)
+    return Dispatcher(sender, hub or Hub(), lambda task: task())
 
 
-def run_relay_once(fake_receiver: FakeReceiver) -> int:
-    relay = make_relay(fake_receiver)
-    return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)
+def dispatch_once(dispatcher: Dispatcher) -> int:
+    """Send everything that is due, and return the number of deliveries."""
+    dispatcher.poll()
+    return sum(loop.sent for loop in dispatcher.dispatch())
+
+
+def deliver_once(fake_receiver: FakeReceiver) -> int:
+    """Run `dispatch_once` for an application."""
+    state = fake_receiver.world.state
+    return dispatch_once(make_dispatcher(state.database, state.challenger.egress))

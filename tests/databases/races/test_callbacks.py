@@ -12,8 +12,8 @@ from sqlalchemy.orm import Session
 from restante.accounts import caps
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.delivery import messages as delivery
-from restante.callbacks.delivery.capacity import Capacity
+from restante.callbacks.delivery import scheduler
+from restante.callbacks.delivery.exchange import Exchange
 from restante.callbacks.registration import manage
 from restante.callbacks.registration.manage import CallbackConfig, check_callback_url
 from restante.egress.policy import Policy
@@ -86,15 +86,12 @@ def test_only_one_of_two_overlapping_callbacks_is_activated(database: TestDataba
 
 
 @pytest.mark.servers_only
-def test_only_one_relay_leases_a_callback(database: TestDatabase) -> None:
+def test_only_one_dispatcher_leases_a_callback(database: TestDatabase) -> None:
     hooks = Hooks(database)
     inbox = make_tenant(database).agent(verbs=VERBS)
     inbox.publish()
-    hooks.active(inbox)
-    relays = [hooks.relay() for _ in range(4)]
-    outcomes = together(
-        *(lambda relay=relay: relay.acquire_leases(Capacity()).leases for relay in relays)
-    )
+    callback = hooks.active(inbox)
+    outcomes = together(*[lambda: hooks.lease(callback)] * 4)
     assert sorted(len(turns) for turns in outcomes) == [0, 0, 0, 1]
 
 
@@ -147,14 +144,11 @@ def test_suspension_during_a_claim_sends_nothing_and_uses_no_attempt(
 ) -> None:
     hooks, inbox = Hooks(database), make_tenant(database).agent(verbs=VERBS)
     inbox.publish()
-    callback, relay = hooks.active(inbox), hooks.relay()
-    (lease,) = relay.acquire_leases(Capacity()).leases
-    with stop_after(monkeypatch, delivery, "find_leased_callback") as stop:
-        sender = Player(
-            database, lambda s: delivery.prepare_batch(s, lease, relay.keys, hooks.secrets)
-        )
+    callback, keys = hooks.active(inbox), hooks.dispatcher().sender.keys
+    (lease,) = hooks.lease(callback)
+    with stop_after(monkeypatch, scheduler, "find_leased_callback") as stop:
+        sender = Player(database, Exchange(lease, keys, hooks.secrets, [], allowance=10).run)
         stop.wait_until_reached()
         hooks.decide(callback, CallbackTransition.SUSPEND)
-    with pytest.raises(delivery.LeaseEnded):
-        sender.answer()
+    assert not sender.answer().requests
     assert inbox.take_one().json["attempts"] == 1

@@ -18,14 +18,16 @@ from tests.support.waiting import wait_until
 from tests.support.world import Caller
 
 
-def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
+def test_ctrl_c_repeats_an_open_request_after_its_deadline_without_using_an_attempt(
     serve: Serve, tmp_path: Path
 ) -> None:
-    attempts: list[int] = []
+    runs: list[Delivery] = []
+    overlaps: list[bool] = []
     may_finish = Event()
 
     def handle(delivery: Delivery) -> None:
-        attempts.append(delivery.event.attempts)
+        overlaps.extend(earlier.lease_remaining_ms > 0 for earlier in runs)
+        runs.append(delivery)
         may_finish.wait()
 
     copy_sqlite_template(database_url := f"sqlite:///{tmp_path}/restante.db")
@@ -37,20 +39,20 @@ def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
     try:
         with Client(served.url, *served.demo_credentials("agent")) as agent:
             url = f"http://127.0.0.1:{endpoint.port}/"
-            created = agent.callbacks.create(url, SECRET, projects=["demo"], timeout_seconds=600)
+            created = agent.callbacks.create(url, SECRET, projects=["demo"], timeout_seconds=20)
         scope = "tenant:callbacks:write"
         admin = served.command.create_service("demo", "admin", scopes=(scope,))
         approver = Caller(served.client, admin["client_id"], admin["client_secret"]).signed_in(
             scope
         )
         approver.post(f"admin/callbacks/{created.callback_id}/approve", {"reason": "It is ours."})
-        wait_until(lambda: attempts, "the demo's first event")
+        wait_until(lambda: runs, "the demo's first event")
 
         os.killpg(served.process.pid, signal.SIGINT)
         wait_until(lambda: not served.process.is_running(), "the server to exit")
         served.restart()
-        wait_until(lambda: len(attempts) == 2, "the second request", timeout_seconds=120)
-        assert attempts == [1, 1]
+        wait_until(lambda: len(runs) == 2, "the second request", timeout_seconds=120)
+        assert ([run.event.attempts for run in runs], overlaps) == ([1, 1], [False])
     finally:
         may_finish.set()
         endpoint.shutdown()

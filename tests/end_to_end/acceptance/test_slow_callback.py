@@ -112,5 +112,5 @@ def test_handler_that_takes_45_seconds_runs_once(
             wait_until(lambda: len(runs) >= 3, "three runs")
             assert list_results() == [None] * 3  # They overlap.
             wait_until(lambda: list_results() == ["done"] * 3, "the results", timeout_seconds=120)
-    assert runs == event_ids
+    assert sorted(runs) == sorted(event_ids)
     assert CREDENTIAL not in served.log.read_text()

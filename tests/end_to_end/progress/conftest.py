@@ -10,8 +10,10 @@ from tests.support.databases.per_worker import TestDatabase
 
 
 @pytest.fixture
-def endpoint(database: TestDatabase, stopped_clock: None) -> Iterator[Endpoint]:
+def endpoint(
+    database: TestDatabase, stopped_clock: None, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Endpoint]:
     """Return a callback's endpoint. The jitter is the same in every run."""
     random.seed(0)
-    yield Endpoint(database)
+    yield Endpoint(database, monkeypatch)
     random.seed()

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from datetime import UTC
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+import pytest
 from flask import Flask, request
-from sqlalchemy import func, select
+from sqlalchemy import func, select, update
 
+from restante.callbacks.challenge import CHALLENGE_TIMEOUT_SECONDS
 from restante.egress.errors import CallFailed, FailureCause
-from restante.models.inbox import TimerEntry
+from restante.models.callbacks import Callback
+from restante.models.inbox import LeaseEntry, TimerEntry
+from restante.notifications.hub import Hub
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante_agent import Delivery
@@ -19,6 +26,7 @@ from tests.blueprints.support.callbacks import SECRET, http, right
 from tests.end_to_end.progress.scenarios import Ending
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.factories import make_tenant, pass_time
+from tests.support.simulated_time import SimulatedThreads
 
 MINUTE, HOUR = 60, 3600
 TIMEOUT_SECONDS = 10
@@ -40,9 +48,10 @@ class Endpoint:
     Attributes:
         handle: Answers a delivery, given its event's number.
         gateway: Answers any request in place of the endpoint, or returns None.
+        open_counts: The number of open deliveries when each one arrived, including itself.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, patch: pytest.MonkeyPatch) -> None:
         self.handle: Callable[[int], Answer] = lambda _: 204
         self.gateway: Callable[[], Answer | None] = lambda: None
         self.requests: list[EndpointCall] = []
@@ -52,7 +61,31 @@ class Endpoint:
         self.hooks = Hooks(database)
         self.callback = self.hooks.active(self.inbox, timeout_seconds=TIMEOUT_SECONDS)
         self.hooks.receiver.answering = self._respond
-        self.relay = self.hooks.relay()
+        self.open_counts: list[int] = []
+        self._open = 0
+        self._threads = SimulatedThreads()
+        self._has_work = threading.Event()
+        patch.setattr(
+            "restante.callbacks.delivery.loop.threading", SimpleNamespace(Event=self._make_event)
+        )
+        self.start_server()
+
+    def start_server(self) -> None:
+        """Replace the dispatcher with a new one, which gets the notifications from now on."""
+        hub = Hub()
+        self.inbox.database.context.on_notify = hub.publish
+        self.dispatcher = self.hooks.dispatcher(hub)
+        self.dispatcher.start_thread = partial(self._threads.start, "callback")
+        self.dispatcher.on_work = self._has_work.set
+
+    def configure(self, **columns: Any) -> None:
+        """Change the callback's settings."""
+        self.inbox.run(lambda s: s.execute(update(Callback).values(columns)))
+
+    def work(self, seconds: float, answer: Answer = 204) -> Answer:
+        """Take this long to answer, while other requests go on."""
+        self._wait(threading.Event(), seconds)
+        return answer
 
     def publish(self, count: int = 1, **fields: Any) -> None:
         """Publish events, which are numbered from 0."""
@@ -77,18 +110,17 @@ class Endpoint:
         self.handle = forward
 
     def run(self, seconds: float) -> None:
-        """Run the relay for this long, skipping the time in which nothing is due."""
+        """Run the server for this long, skipping the time in which nothing is due."""
         end = self.now + seconds
         while self.now < end:
             self.inbox.run_due()
-            self.hooks.pass_once(self.relay)
-            self.pass_time(max(0.01, min(self._find_idle_seconds(), end - self.now)))
-
-    def pass_time(self, seconds: float) -> None:
-        """Advance all clocks."""
-        self.now += seconds
-        self.hooks.clock.now += seconds
-        pass_time(self.inbox.database, seconds)
+            self.dispatcher.poll()
+            self._has_work.clear()
+            self.dispatcher.dispatch()
+            self._threads.run(0)
+            idle_seconds = 1 if self.dispatcher.loops else self._find_idle_seconds()
+            self._threads.run(max(0.01, min(idle_seconds, end - self.now)), self._has_work.is_set)
+            self._advance_clocks()
 
     def list_endings(self) -> list[Ending]:
         """Return the state of each event."""
@@ -103,12 +135,26 @@ class Endpoint:
         """Return how many requests carried this event."""
         return sum(sent.number == number for sent in self.requests)
 
+    def _make_event(self) -> SimpleNamespace:
+        event = threading.Event()
+        wait = partial(self._wait, event)
+        return SimpleNamespace(set=event.set, clear=event.clear, is_set=event.is_set, wait=wait)
+
+    def _wait(self, event: threading.Event, seconds: float) -> None:
+        self._threads.wait(event, seconds)
+        self._advance_clocks()
+
+    def _advance_clocks(self) -> None:
+        seconds, self.now = self._threads.now - self.now, self._threads.now
+        self.hooks.clock.now += seconds
+        pass_time(self.inbox.database, seconds)
+
     def _find_idle_seconds(self) -> float:
         now = self.inbox.run(database_now)
-        due_at = self.hooks.row(self.callback).due_at
-        if (due_at - now).total_seconds() < -0.005:  # The relay found nothing to send.
-            due_at = self.inbox.run(lambda s: s.scalar(select(func.min(TimerEntry.due_at))))
-        return HOUR if due_at is None else (due_at - now).total_seconds() + 0.01
+        columns = Callback.due_at, TimerEntry.due_at, LeaseEntry.due_at
+        earliest = select(*(select(func.min(c)).where(c > now).scalar_subquery() for c in columns))
+        times = self.inbox.run(lambda s: s.execute(earliest).one())
+        return min(((at - now).total_seconds() + 0.01 for at in times if at), default=HOUR)
 
     def _read_unix_time(self) -> float:
         return self.inbox.run(database_now).replace(tzinfo=UTC).timestamp()
@@ -116,9 +162,14 @@ class Endpoint:
     def _respond(self, body: dict[str, Any]) -> bytes:
         number = body["payload"]["number"] if "event_id" in body else None
         self.requests.append(EndpointCall(self.now, number))
+        deadline = self.now + (CHALLENGE_TIMEOUT_SECONDS if number is None else TIMEOUT_SECONDS)
+        if number is not None:
+            self._open += 1
+            self.open_counts.append(self._open)
         answer = self.gateway() or (right()(body) if number is None else self.handle(number))
         if answer is FailureCause.TIMEOUT:
-            self.pass_time(TIMEOUT_SECONDS)
+            self.work(deadline - self.now)
+        self._open -= number is not None
         if isinstance(answer, FailureCause):
             raise CallFailed(answer, "the endpoint is broken")
         return http(b"", status=answer) if isinstance(answer, int) else answer

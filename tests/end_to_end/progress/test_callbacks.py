@@ -1,24 +1,23 @@
-"""A callback tells a bad event from an outage, within its time limits."""
+"""What happens to a callback's event depends only on its own request."""
 
 from __future__ import annotations
 
-from itertools import cycle
+from itertools import pairwise
 from random import Random
 
 import pytest
 
-from restante.callbacks.delivery.relay import run_in_order
 from restante.egress.errors import FailureCause
 from restante_agent import Delivery, Outage
 from tests.blueprints.support.callbacks import http
 from tests.end_to_end.progress.endpoint import HOUR, MINUTE, TIMEOUT_SECONDS, Answer, Endpoint
 
 COMPLETED, UNTOUCHED, QUARANTINED = ("completed", 1), ("pending", 0), ("quarantined", 5)
+UNAVAILABLE = http(b"", status=503, fields="Retry-After: 600\r\n")
 FAILURES: dict[str, Answer] = {
     "callback_302": 302,
     "callback_403": 403,
     "callback_500": 500,
-    "callback_503": http(b"", status=503, fields="Retry-After: 600\r\n"),
     "callback_timeout": FailureCause.TIMEOUT,
     "callback_no_response": FailureCause.PROTOCOL,
 }
@@ -30,22 +29,20 @@ def fail_first(endpoint: Endpoint, count: int, answer: Answer = 500) -> None:
 
 
 @pytest.mark.parametrize("code", FAILURES)
-def test_bad_event_delays_others_by_under_a_minute_and_is_quarantined(
-    endpoint: Endpoint, code: str
-) -> None:
+def test_bad_event_delays_no_other_and_is_quarantined(endpoint: Endpoint, code: str) -> None:
     fail_first(endpoint, 1, FAILURES[code])
     endpoint.publish(4)
-    endpoint.run(MINUTE)
+    endpoint.run(0.1)
     assert endpoint.list_states()[1:] == [COMPLETED] * 3
     endpoint.run(2 * HOUR)
     assert endpoint.list_states()[0] == QUARANTINED
     error = endpoint.inbox.read(endpoint.event_ids[0])["last_error"]
     assert (error["code"], error["outcome"]) == (code, "unknown")
-    assert endpoint.count_runs(0) == 6
+    assert endpoint.count_runs(0) == 5
 
 
 def test_new_event_does_not_wait_for_the_backoff_of_a_bad_one(endpoint: Endpoint) -> None:
-    fail_first(endpoint, 1, FAILURES["callback_503"])
+    fail_first(endpoint, 1, UNAVAILABLE)
     endpoint.publish()
     endpoint.run(25 * MINUTE)
     assert (endpoint.list_states(), endpoint.count_runs(0)) == ([UNTOUCHED], 3)
@@ -54,8 +51,8 @@ def test_new_event_does_not_wait_for_the_backoff_of_a_bad_one(endpoint: Endpoint
     assert endpoint.list_states()[1] == COMPLETED
 
 
-def test_worker_can_claim_an_event_during_its_backoff(endpoint: Endpoint) -> None:
-    endpoint.gateway = lambda: FAILURES["callback_503"]
+def test_worker_can_claim_an_event_during_a_pause(endpoint: Endpoint) -> None:
+    endpoint.gateway = lambda: 503
     endpoint.publish()
     endpoint.run(5)
     assert endpoint.count_runs(0) == len(endpoint.inbox.take()) == 1
@@ -72,24 +69,13 @@ def test_run_that_fills_the_probes_candidates_does_not_hide_the_newest_event(
     endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante.inbox.leasing.claim.PROBE_CANDIDATES", 3)
-    fail_first(endpoint, 10)
+    fail_first(endpoint, 10, 503)
     endpoint.publish(11)
     endpoint.run(5 * MINUTE)
     assert endpoint.list_states()[-1] == COMPLETED
 
 
-def test_bad_event_is_recognized_by_the_rest_of_its_batch(endpoint: Endpoint) -> None:
-    endpoint.publish(15)
-    endpoint.run(MINUTE)
-    endpoint.relay.start_tasks = lambda tasks: run_in_order(tasks[::-1])[::-1]  # It ends last.
-    endpoint.handle = lambda number: 500 if number == 15 else 204
-    endpoint.publish(4)
-    endpoint.run(2 * HOUR)
-    assert endpoint.list_states()[15:] == [QUARANTINED] + [COMPLETED] * 3
-
-
-@pytest.mark.parametrize("part", ["gateway", "handle"])
-@pytest.mark.parametrize("answer", [500, FailureCause.TIMEOUT])
+@pytest.mark.parametrize(("part", "answer"), [("gateway", 500), ("gateway", 404), ("handle", 503)])
 def test_outage_uses_no_attempts_and_few_requests(
     endpoint: Endpoint, part: str, answer: Answer
 ) -> None:
@@ -101,7 +87,7 @@ def test_outage_uses_no_attempts_and_few_requests(
     endpoint.publish(30, max_attempts=1)
     endpoint.run(30 * MINUTE)
     assert endpoint.list_states()[15:] == [UNTOUCHED] * 30
-    assert 30 <= len(endpoint.requests) <= 75
+    assert 30 <= len(endpoint.requests) <= 4 * 30 + 20
     setattr(endpoint, part, healthy)
     endpoint.run(15 * MINUTE)
     assert endpoint.list_states() == [COMPLETED] * 45
@@ -127,7 +113,7 @@ def test_bad_event_keeps_its_attempts_during_an_outage(endpoint: Endpoint) -> No
 
 
 def test_outage_with_one_success_in_between_uses_no_attempts(endpoint: Endpoint) -> None:
-    endpoint.gateway = lambda: None if len(endpoint.requests) == 8 else 502
+    endpoint.gateway = lambda: None if endpoint.requests[-1].number == 3 else 502
     endpoint.publish(5, max_attempts=1)
     endpoint.run(30 * MINUTE)
     assert sorted(endpoint.list_states()) == [COMPLETED] + [UNTOUCHED] * 4
@@ -139,10 +125,10 @@ def test_outage_with_one_success_in_between_uses_no_attempts(endpoint: Endpoint)
 def test_relapse_of_the_handlers_service_does_not_quarantine_the_backlog(
     endpoint: Endpoint,
 ) -> None:
-    endpoint.handle = lambda number: 204 if number == 8 else 500
+    endpoint.handle = lambda number: 204 if number == 8 else 503
     endpoint.publish(12, max_attempts=2)
     endpoint.run(30 * MINUTE)
-    assert sorted(endpoint.list_states()) == [COMPLETED, *[UNTOUCHED] * 10, ("pending", 1)]
+    assert sorted(endpoint.list_states()) == [COMPLETED, *[UNTOUCHED] * 11]
 
 
 def test_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> None:
@@ -152,11 +138,92 @@ def test_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> None:
     assert (endpoint.list_states(), endpoint.count_runs(0)) == ([QUARANTINED], 5)
 
 
-def test_handler_that_hangs_does_not_quarantine_a_whole_ordering_key(endpoint: Endpoint) -> None:
-    fail_first(endpoint, 4, FailureCause.TIMEOUT)
-    endpoint.publish(4, ordering_key="k", max_attempts=1)
+@pytest.mark.parametrize("answer", [500, FailureCause.TIMEOUT])
+@pytest.mark.parametrize("key", [None, "k"])
+def test_handler_that_fails_for_every_event_sends_them_to_quarantine(
+    endpoint: Endpoint, answer: Answer, key: str | None
+) -> None:
+    fail_first(endpoint, 3, answer)
+    endpoint.publish(3, ordering_key=key, max_attempts=2)
+    endpoint.run(5 * MINUTE)
+    assert endpoint.list_states() == [("quarantined", 2)] * 3
+    assert len(endpoint.open_counts) == 6
+
+
+def test_failing_event_on_a_quiet_callback_frees_its_ordering_key(endpoint: Endpoint) -> None:
+    fail_first(endpoint, 1)
+    endpoint.publish(2, ordering_key="k")
+    endpoint.run(2 * HOUR)
+    assert endpoint.list_states() == [QUARANTINED, COMPLETED]
+
+
+@pytest.mark.parametrize("status", [422, 500])
+def test_every_fifth_event_fails_without_slowing_the_others(
+    endpoint: Endpoint, status: int
+) -> None:
+    endpoint.handle = lambda number: endpoint.work(0.1, 204 if number % 5 else status)
+    endpoint.publish(100)
+    endpoint.run(1.05)
+    assert endpoint.list_states().count(COMPLETED) == 80
+
+
+def test_success_before_an_outage_costs_a_long_event_no_attempt(endpoint: Endpoint) -> None:
+    endpoint.handle = lambda number: 204 if number else endpoint.work(5, 503)
+    endpoint.publish(2)
+    endpoint.run(4 * HOUR)
+    assert endpoint.list_states() == [UNTOUCHED, COMPLETED]
+
+
+@pytest.mark.all_databases
+def test_event_that_always_gets_503_waits_longer_each_time_and_says_why(endpoint: Endpoint) -> None:
+    fail_first(endpoint, 1, 503)
+    endpoint.publish(30, max_attempts=1)
+    endpoint.run(10)
+    assert endpoint.list_states() == [UNTOUCHED] + [COMPLETED] * 29
+    endpoint.run(HOUR)
+    times = [sent.at for sent in endpoint.requests if sent.number == 0]
+    delays = [round(later - earlier) for earlier, later in pairwise(times)]
+    assert (delays, delays[-1]) == (sorted(delays), 14 * MINUTE)
+    assert endpoint.inbox.read(endpoint.event_ids[0])["last_error"]["code"] == "callback_503"
+
+
+def test_wrong_answers_during_a_pause_never_suspend(endpoint: Endpoint) -> None:
+    wrong = http(b'{"challenge_response": "00"}')
+    endpoint.gateway = lambda: wrong if endpoint.requests[-1].number is None else 401
+    endpoint.publish(max_attempts=1)
     endpoint.run(10 * MINUTE)
-    assert endpoint.list_states() == [("quarantined", 1)] + [UNTOUCHED] * 3
+    callback = endpoint.hooks.now(endpoint.callback)
+    assert (callback.status, callback.challenge_reason, endpoint.count_runs(0)) == (
+        "active",
+        "signature",
+        1,
+    )
+    endpoint.gateway = lambda: None
+    endpoint.run(MINUTE)
+    assert endpoint.list_states() == [COMPLETED]
+
+
+@pytest.mark.parametrize("cause", FailureCause)
+def test_failure_before_sending_uses_no_attempt(endpoint: Endpoint, cause: FailureCause) -> None:
+    endpoint.hooks.receiver.failing = cause  # A handshake can also time out or lose its connection.
+    endpoint.publish(max_attempts=1)
+    endpoint.run(5 * MINUTE)
+    endpoint.hooks.receiver.failing = None
+    endpoint.run(MINUTE)
+    assert endpoint.list_states() == [COMPLETED]
+
+
+@pytest.mark.parametrize("answer", [FailureCause.PROTOCOL, 504])
+def test_unanswered_request_is_not_repeated_before_its_deadline(
+    endpoint: Endpoint, answer: Answer
+) -> None:
+    endpoint.configure(timeout_seconds=300)
+    fail_first(endpoint, 1, answer)
+    endpoint.publish(2, ordering_key="k")
+    endpoint.run(300)
+    assert (endpoint.list_states(), endpoint.count_runs(0)) == ([("pending", 1), UNTOUCHED], 1)
+    endpoint.run(5)
+    assert endpoint.count_runs(0) == 2
 
 
 def test_each_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> None:
@@ -167,9 +234,10 @@ def test_each_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> No
     assert endpoint.list_states() == [("quarantined", 1)] * 2
 
 
-def test_outage_does_not_use_up_the_hourly_limit(endpoint: Endpoint) -> None:
+@pytest.mark.parametrize("status", [404, 429, 502, 503])
+def test_outage_does_not_use_up_the_hourly_limit(endpoint: Endpoint, status: int) -> None:
     endpoint.inbox.set_limits(max_claims_per_hour=3)
-    endpoint.gateway = lambda: 502
+    endpoint.gateway = lambda: status
     endpoint.publish(4)
     endpoint.run(5 * MINUTE)
     endpoint.gateway = lambda: None
@@ -182,18 +250,26 @@ def test_hourly_limit_bounds_the_runs_of_a_failing_handler(endpoint: Endpoint) -
     fail_first(endpoint, 4)
     endpoint.publish(4)
     endpoint.run(5 * MINUTE)
-    assert len(endpoint.requests) == 3
+    assert len(endpoint.open_counts) == 3
 
 
-def test_only_event_uses_no_attempt_if_every_request_times_out(endpoint: Endpoint) -> None:
+def test_endpoint_that_hangs_costs_only_the_open_requests_one_attempt(endpoint: Endpoint) -> None:
     endpoint.gateway = lambda: FailureCause.TIMEOUT
-    endpoint.publish(max_attempts=1)
+    endpoint.publish(15)
     endpoint.run(30 * MINUTE)
-    assert endpoint.list_states() == [UNTOUCHED]
+    assert endpoint.list_states() == [("pending", 1)] * 10 + [UNTOUCHED] * 5
+    assert endpoint.count_runs(None) <= 10 + 2 * 30
+    endpoint.gateway = lambda: None
+    endpoint.run(MINUTE)
+    assert endpoint.list_states() == [("completed", 2)] * 10 + [COMPLETED] * 5
 
 
-@pytest.mark.parametrize("answer", [502, FailureCause.TIMEOUT])
-def test_event_that_stops_the_endpoint_is_quarantined(endpoint: Endpoint, answer: Answer) -> None:
+@pytest.mark.parametrize(
+    ("answer", "ending"), [(502, UNTOUCHED), (FailureCause.TIMEOUT, QUARANTINED)]
+)
+def test_event_that_stops_the_endpoint_lets_the_others_complete(
+    endpoint: Endpoint, answer: Answer, ending: tuple[str, int]
+) -> None:
     back_at = 0.0
 
     def handle(number: int) -> Answer:
@@ -207,7 +283,8 @@ def test_event_that_stops_the_endpoint_is_quarantined(endpoint: Endpoint, answer
     endpoint.gateway = lambda: answer if endpoint.now < back_at else None
     endpoint.publish(4)
     endpoint.run(3 * HOUR)
-    assert endpoint.list_states() == [QUARANTINED] + [COMPLETED] * 3
+    first, *others = endpoint.list_states()
+    assert (first, [status for status, _ in others]) == (ending, ["completed"] * 3)
 
 
 @pytest.mark.parametrize("status", [429, 503])
@@ -228,6 +305,7 @@ def test_limit_of_one_request_at_a_time_uses_no_attempts(endpoint: Endpoint, sta
 
 
 def test_429_pauses_every_event_for_its_retry_after(endpoint: Endpoint) -> None:
+    endpoint.configure(max_in_flight=1)
     limited = http(b"", status=429, fields="Retry-After: 120\r\n")
     endpoint.gateway = lambda: limited if len(endpoint.requests) == 1 else None
     endpoint.publish(3)
@@ -244,14 +322,12 @@ def test_event_that_always_gets_429_waits_alone(endpoint: Endpoint) -> None:
     assert endpoint.list_states() == [UNTOUCHED] + [COMPLETED] * 19
 
 
-@pytest.mark.parametrize(
-    "backends", ["x.", "x..", "".join(Random(3).choices("x" + "." * 9, k=99))], ids=len
-)
-def test_flaky_route_quarantines_nothing(endpoint: Endpoint, backends: str) -> None:
-    turns = cycle(backends)
-    endpoint.gateway = lambda: 502 if next(turns) == "x" else None
-    endpoint.publish(20)
+def test_route_that_fails_one_request_in_ten_quarantines_nothing(endpoint: Endpoint) -> None:
+    chance = Random(3)
+    endpoint.gateway = lambda: 502 if chance.random() < 0.1 else None
+    endpoint.publish(50)
     endpoint.run(3 * HOUR)
+    assert endpoint.count_runs(None) >= 3
     assert {status for status, _ in endpoint.list_states()} == {"completed"}
 
 

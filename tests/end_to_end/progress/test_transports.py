@@ -127,7 +127,7 @@ def test_callback_keeps_healthy_events_moving(service: Service, endpoint: Endpoi
         ServiceResponse.ERROR: 500,
         ServiceResponse.SLOW: FailureCause.TIMEOUT,
         ServiceResponse.LIMITED: 429,
-        ServiceResponse.DOWN: 500,
+        ServiceResponse.DOWN: 503,
     }
     endpoint.handle = lambda number: answers[service.call(number)]
     endpoint.run(2 * HOUR)

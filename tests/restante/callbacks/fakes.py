@@ -1,4 +1,4 @@
-"""Active test callbacks and a relay whose receivers use no network."""
+"""Active test callbacks and a dispatcher whose receivers use no network."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.auth.server_keys import ServerKeys
 from restante.callbacks.callbacks import CallbackTransition, lock_callback
 from restante.callbacks.delivery.capacity import Capacity
-from restante.callbacks.delivery.relay import Relay
+from restante.callbacks.delivery.dispatcher import Dispatcher
+from restante.callbacks.delivery.loop import DeliveryLoop
+from restante.callbacks.delivery.scheduler import CallbackLease, lease_callbacks
 from restante.callbacks.registration.approval import apply_decision
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.registration.manage import (
@@ -25,13 +26,22 @@ from restante.callbacks.registration.manage import (
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.policy import Policy
-from restante.models.auth import KeyPurpose
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackMode
 from restante.models.members import Role
+from restante.notifications.hub import Hub
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
-from tests.blueprints.support.callbacks import SECRET, URL, WebhookReceiver, http, right
+from tests.blueprints.support.callbacks import (
+    SECRET,
+    URL,
+    WebhookReceiver,
+    deliveries_get,
+    dispatch_once,
+    http,
+    make_dispatcher,
+    right,
+)
 from tests.restante.egress.canned import PUBLIC, FakeResolver
 from tests.support.clock import FakeClock
 from tests.support.factories import AgentInbox
@@ -59,10 +69,20 @@ class Hooks:
             self.database, self.egress, self.secrets, sleep=lambda _: None, clock=self.clock
         )
 
-    def relay(self, database: Any = None) -> Relay:
-        """Return a new relay."""
-        keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
-        return Relay(database or self.database, self.egress, self.secrets, keys, clock=self.clock)
+    def dispatcher(self, hub: Hub | None = None) -> Dispatcher:
+        """Return a new dispatcher that starts no threads."""
+        return make_dispatcher(self.database, self.egress, hub)
+
+    def lease(self, *callbacks: Callback, capacity: Capacity | None = None) -> list[CallbackLease]:
+        """Lease those of the callbacks that have work."""
+        ids = [callback.id for callback in callbacks]
+        return self.database.run(lambda s: lease_callbacks(s, ids, capacity or Capacity()))[0]
+
+    def run_lease(self, lease: CallbackLease) -> int:
+        """Run a lease's loop, and return the number of deliveries."""
+        loop = DeliveryLoop(lease, self.dispatcher().sender, lambda task: task(), lambda _: 1_000)
+        loop.run()
+        return loop.sent
 
     def active(
         self,
@@ -124,11 +144,15 @@ class Hooks:
         times = {"due_at": row.created_at, "retry_at": row.retry_at and row.created_at}
         self.database.run(lambda s: s.execute(statement.values(times)))
 
-    def pass_once(self, relay: Relay | None = None) -> int:
-        """Run one relay pass and return the number of deliveries."""
-        relay = relay or self.relay()
-        return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)
+    def pass_once(self) -> int:
+        """Send everything that is due, and return the number of deliveries."""
+        return dispatch_once(self.dispatcher())
 
 
 def answer_with(hooks: Hooks, status: int, fields: str = "") -> None:
     hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
+
+
+def answer_deliveries_with(hooks: Hooks, status: int, fields: str = "") -> None:
+    """Like `answer_with`, but the endpoint passes challenges."""
+    hooks.receiver.answering = deliveries_get(http(b"", status=status, fields=fields))

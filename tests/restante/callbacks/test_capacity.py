@@ -1,4 +1,4 @@
-"""Test how a relay allocates its delivery slots."""
+"""Test how a dispatcher allocates its delivery slots."""
 
 from __future__ import annotations
 
@@ -24,40 +24,38 @@ def wants(tenant: bytes, count: int, *, degraded: bool = False) -> list[Want]:
 
 def test_degraded_receivers_use_only_their_own_slots() -> None:
     hanging = [Want(b"t%d" % n, degraded=True) for n in range(200)]
-    taken, full = Capacity().choose(hanging + wants(b"well", 3))
+    taken = Capacity().choose(hanging + wants(b"well", 3))
     assert sum(item.degraded for item in taken) == MAX_DEGRADED_LEASES
     assert [item for item in taken if not item.degraded] == wants(b"well", 3)
-    assert len(full) == 200 - MAX_DEGRADED_LEASES
-    later, _ = Capacity.from_running(taken).choose(hanging + wants(b"well", 1))
+    later = Capacity.from_running(taken).choose(hanging + wants(b"well", 1))
     assert later == wants(b"well", 1)
 
 
 def test_a_tenant_fills_no_more_than_its_share() -> None:
-    taken, full = Capacity().choose(wants(b"loud", 200))
-    assert (len(taken), len(full)) == (MAX_TENANT_LEASES, 200 - MAX_TENANT_LEASES)
-    again, _ = Capacity.from_running(taken).choose(wants(b"loud", 200) + wants(b"quiet", 2))
+    taken = Capacity().choose(wants(b"loud", 200))
+    assert len(taken) == MAX_TENANT_LEASES
+    again = Capacity.from_running(taken).choose(wants(b"loud", 200) + wants(b"quiet", 2))
     assert again == wants(b"quiet", 2)
 
 
 def test_tenants_holding_slots_are_served_later() -> None:
     both = wants(b"loud", 3) + wants(b"quiet", 1)
-    taken, full = Capacity(free=2).choose(both)
+    taken = Capacity(free=2).choose(both)
     assert [item.tenant_id for item in taken] == [b"loud", b"quiet"]
-    assert full == []  # they come first once there is room
-    taken, _ = Capacity(free=1, by_tenant={b"loud": 1}).choose(both)
+    taken = Capacity(free=1, by_tenant={b"loud": 1}).choose(both)
     assert [item.tenant_id for item in taken] == [b"quiet"]
 
 
 def test_leases_are_limited_to_capacity() -> None:
     many = [Want(b"t%d" % n) for n in range(300)]
-    taken, full = Capacity().choose(many)
-    assert (taken, full) == (many[:MAX_LEASES], [])
-    assert Capacity.from_running(taken).choose(many) == ([], [])
+    taken = Capacity().choose(many)
+    assert taken == many[:MAX_LEASES]
+    assert Capacity.from_running(taken).choose(many) == []
 
 
 def test_degraded_receivers_leave_slots_for_their_tenants_healthy_ones() -> None:
-    hanging, _ = Capacity().choose(wants(b"one", 200, degraded=True))
-    later, _ = Capacity.from_running(hanging).choose(
+    hanging = Capacity().choose(wants(b"one", 200, degraded=True))
+    later = Capacity.from_running(hanging).choose(
         wants(b"one", 200, degraded=True) + wants(b"one", 2)
     )
     assert later == wants(b"one", 2)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from itertools import cycle, islice
 
 import orjson
@@ -11,12 +10,8 @@ from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.delivery.capacity import Capacity
-from restante.callbacks.delivery.messages import LeaseEnded, prepare_batch
-from restante.callbacks.delivery.open_requests import can_send_more
-from restante.callbacks.delivery.scheduler import renew_lease
-from restante.callbacks.monitoring.attempts import end_lease
 from restante.callbacks.registration import manage
+from restante.callbacks.registration.rechallenge import challenge_due
 from restante.context import Limits
 from restante.egress.errors import FailureCause
 from restante.errors import CallbackConflict
@@ -28,7 +23,7 @@ from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.series import sum_counts
 from tests.blueprints.support.callbacks import http
 from tests.restante.a2a.support import A2ATasks
-from tests.restante.callbacks.fakes import Hooks, answer_with
+from tests.restante.callbacks.fakes import Hooks, answer_deliveries_with, answer_with
 from tests.restante.reporting.stats.support import load_points
 from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
@@ -53,7 +48,7 @@ def test_delivery_completes_an_a2a_task(hooks: Hooks, inbox: AgentInbox) -> None
 def test_deliveries_are_counted_in_the_history(hooks: Hooks, inbox: AgentInbox) -> None:
     counters = CounterBuffer()
     hooks.database.context.on_metrics = counters.observe
-    responses = iter([http(b"", status=200), http(b"", status=500)])
+    responses = iter([http(b"", status=200), http(b"", status=422)])
     hooks.receiver.answering = lambda _: next(responses)
     for _ in range(2):
         inbox.publish(ordering_key="k")
@@ -143,7 +138,7 @@ def test_transport_failure_counts_only_against_the_callback(
 def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
     hooks: Hooks, inbox: AgentInbox, mode: CallbackMode, hours: int
 ) -> None:
-    callback, relay = hooks.active(inbox, mode=mode), hooks.relay()
+    callback = hooks.active(inbox, mode=mode)
     pass_time(hooks.database, days=3)  # The periodic challenge falls into the outage.
     for key in (None, "k", None, "k"):
         inbox.publish(ordering_key=key)
@@ -151,23 +146,23 @@ def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
     for fault in islice(cycle([502, 404, *FailureCause]), hours * 4):
         hooks.receiver.failing = fault if isinstance(fault, FailureCause) else None
         answer_with(hooks, 404 if fault == 404 else 502, "Retry-After: 86400\r\n")
-        challenges += relay.challenge_due(limit=5)
-        assert hooks.pass_once(relay) == 1
+        challenges += challenge_due(hooks.challenger, limit=5)
+        hooks.pass_once()
         pass_time(hooks.database, 15 * 60)
     assert challenges >= hours * 2
     assert states(inbox) == [("pending", 0)] * 4
 
     hooks.receiver.failing = None
     hooks.receiver.requests.clear()
-    answer_with(hooks, 200)
-    hooks.pass_once(relay)
+    answer_deliveries_with(hooks, 200)
+    hooks.pass_once()
     if mode is CallbackMode.DELIVER:
-        probe, *others = [body["sequence_number"] for body in hooks.receiver.bodies]
+        probe, *others = [body["sequence_number"] for body in hooks.receiver.bodies[1:]]
         assert probe != 4  # It waits for its ordering key.
         assert others == sorted({1, 2, 3, 4} - {probe})
         assert states(inbox) == [("completed", 1)] * 4
     else:
-        assert [body["cursor_hint"] for body in hooks.receiver.bodies] == [4]
+        assert [body["cursor_hint"] for body in hooks.receiver.bodies[1:]] == [4]
     assert (hooks.now(callback).status, hooks.now(callback).failures) == ("active", 0)
 
 
@@ -177,7 +172,7 @@ def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> No
     answer_with(hooks, 500)
     hooks.pass_once()
     assert hooks.now(callback).failures == 1
-    answer_with(hooks, 200)
+    answer_deliveries_with(hooks, 200)
     pass_time(hooks.database, 2)
     hooks.make_due(callback)
     assert hooks.pass_once() == 1
@@ -193,7 +188,7 @@ def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, inbox: Ag
     pass_time(hooks.database, 2)
     assert states(inbox) == [("pending", 0)]
     hooks.decide(callback, CallbackTransition.RESUME)
-    answer_with(hooks, 200)
+    answer_deliveries_with(hooks, 200)
     hooks.pass_once()
     assert states(inbox) == [("completed", 1)]
 
@@ -203,7 +198,7 @@ def test_retry_after_is_honoured(hooks: Hooks, inbox: AgentInbox) -> None:
     callback = hooks.active(inbox)
     answer_with(hooks, 503, "Retry-After: 600\r\n")
     hooks.pass_once()
-    answer_with(hooks, 200)
+    answer_deliveries_with(hooks, 200)
     pass_time(hooks.database, 590)
     assert hooks.pass_once() == 0
     pass_time(hooks.database, 20)
@@ -263,15 +258,12 @@ def test_nothing_is_sent_after_the_lease_ends(
 ) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    relay = hooks.relay()
-    (turn,) = relay.acquire_leases(Capacity()).leases
+    (turn,) = hooks.lease(callback)
     if step is CallbackTransition.REMOVE:
         hooks.database.run(lambda s: manage.remove(s, inbox.agent, callback.id, audit=IN_PROCESS))
     else:
         hooks.decide(callback, step)
-    assert relay.run_lease(turn) == 0
-    with pytest.raises(LeaseEnded):
-        hooks.database.run(lambda s: prepare_batch(s, turn, relay.keys, hooks.secrets))
+    assert hooks.run_lease(turn) == 0
     assert hooks.receiver.requests == []
     assert states(inbox) == [("pending", 0)]
 
@@ -310,15 +302,9 @@ def test_delivery_carries_the_last_progress(hooks: Hooks, inbox: AgentInbox) -> 
     assert [body["progress"] for body in hooks.receiver.bodies] == [{"done": 2}]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("shortest_pauses", [False, True])
 def test_events_behind_two_minutes_of_404_are_all_delivered(
-    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool
+    hooks: Hooks, inbox: AgentInbox
 ) -> None:
-    if shortest_pauses:
-        monkeypatch.setattr(
-            "restante.callbacks.monitoring.attempts.compute_backoff", lambda *_: timedelta(0)
-        )
     callback = hooks.active(inbox)
     for _ in range(40):
         inbox.publish()
@@ -328,7 +314,7 @@ def test_events_behind_two_minutes_of_404_are_all_delivered(
         pass_time(hooks.database, 2)
     assert (hooks.now(callback).status, hooks.now(callback).circuit) == ("active", "open")
     assert set(states(inbox)) == {("pending", 0)}
-    answer_with(hooks, 204)
+    answer_deliveries_with(hooks, 204)
     pass_time(hooks.database, 900)
     assert hooks.pass_once() == 40
     assert [body["attempts"] for body in hooks.receiver.bodies[-40:]] == [1] * 40
@@ -339,12 +325,11 @@ def test_events_behind_two_minutes_of_404_are_all_delivered(
 def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, inbox: AgentInbox) -> None:
     hooks.database.context.limits = Limits(max_releases=1)
     inbox.publish()
-    callback = hooks.active(inbox)
-    answer_with(hooks, 403)
+    hooks.active(inbox)
+    answer_deliveries_with(hooks, 503)
     for _ in range(5):
         assert hooks.pass_once() == 1
-        pass_time(hooks.database, 2)
-        hooks.make_due(callback)
+        pass_time(hooks.database, 900)
     assert states(inbox) == [("pending", 0)]
 
 
@@ -385,26 +370,21 @@ def test_deliveries_count_towards_max_claims_per_hour(hooks: Hooks, inbox: Agent
 
 def test_grant_withdrawn_during_a_lease_stops_delivery(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()
-    hooks.active(inbox)
-    relay = hooks.relay()
-    (lease,) = relay.acquire_leases(Capacity()).leases
+    (lease,) = hooks.lease(hooks.active(inbox))
     inbox.run(lambda s: s.execute(delete(GrantedScope)))
-    assert (relay.run_lease(lease), hooks.receiver.requests) == (0, [])
+    assert (hooks.run_lease(lease), hooks.receiver.requests) == (0, [])
     assert states(inbox) == [("pending", 0)]
 
 
 def test_stale_lease_cannot_change_the_callback(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    (lease,) = hooks.relay().acquire_leases(Capacity()).leases
+    (lease,) = hooks.lease(callback)
     hooks.decide(callback, CallbackTransition.SUSPEND)
     hooks.decide(callback, CallbackTransition.RESUME)
     before = hooks.row(callback)
-    inbox.run(lambda s: renew_lease(s, lease))
-    inbox.run(lambda s: end_lease(s, lease, concurrency=1, idle=True))
+    assert hooks.run_lease(lease) == 0
     assert hooks.row(callback) == before
-    with pytest.raises(LeaseEnded):
-        inbox.run(lambda s: can_send_more(s, lease, []))
 
 
 def test_callback_is_resumed_only_for_the_reviewed_url(hooks: Hooks, inbox: AgentInbox) -> None:

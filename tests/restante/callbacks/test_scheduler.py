@@ -1,4 +1,4 @@
-"""Test how relays share callbacks, tenant fairness and repeated challenges."""
+"""Test how servers share callbacks, tenant fairness and repeated challenges."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import sending
 from restante.callbacks.delivery.capacity import Capacity
-from restante.callbacks.delivery.messages import prepare_batch
+from restante.callbacks.delivery.exchange import Exchange
 from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
+from restante.callbacks.registration.rechallenge import challenge_due
 from restante.errors import ChallengeFailed, Overloaded
 from tests.blueprints.support.callbacks import right
 from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with
@@ -28,51 +29,51 @@ def states(inbox: AgentInbox) -> list[tuple[str, int]]:
     ]
 
 
-def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, inbox: AgentInbox) -> None:
+def test_event_of_a_dead_server_is_sent_again_after_its_deadline(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
     inbox.publish()
-    hooks.active(inbox)
-    first, second = hooks.relay(), hooks.relay()
-    (turn,) = first.acquire_leases(Capacity()).leases
-    assert second.acquire_leases(Capacity()).leases == []
-    batch = hooks.database.run(lambda s: prepare_batch(s, turn, first.keys, hooks.secrets))
-    (parcel,) = batch.deliveries
-    first.post(turn, parcel)  # the relay dies before it can ack
+    callback, sender = hooks.active(inbox, timeout_seconds=600), hooks.dispatcher().sender
+    (lease,) = hooks.lease(callback)
+    assert hooks.lease(callback) == []
+    (request,) = inbox.run(
+        Exchange(lease, sender.keys, hooks.secrets, [], allowance=1).run
+    ).requests
+    sender.send(lease, request)  # The server dies before it can settle.
+    inbox.publish()
     pass_time(hooks.database, 61)
-    # the next read expires the lease, which counts as a failed attempt
-    assert states(inbox)[0][0] == "pending"
-    pass_time(hooks.database, 6)
-    (again,) = second.acquire_leases(Capacity()).leases
-    assert second.run_lease(again) == 1
-    ids = [body["event_id"] for body in hooks.receiver.bodies]
-    assert ids[0] == ids[1]
-    assert [body["claim_generation"] for body in hooks.receiver.bodies] == [1, 2]
-    assert states(inbox) == [("completed", 2)]
-    assert first.run_lease(turn) == 0
+    assert hooks.pass_once() == 1
+    pass_time(hooks.database, 540)
+    assert hooks.pass_once() == 0
+    pass_time(hooks.database, 40)
+    assert hooks.pass_once() == 1
+    claims = [(body["sequence_number"], body["claim_generation"]) for body in hooks.receiver.bodies]
+    assert claims == [(1, 1), (2, 1), (1, 2)]
+    assert states(inbox) == [("completed", 2), ("completed", 1)]
+    assert hooks.run_lease(lease) == 0
 
 
 def test_the_tenants_start_round(hooks: Hooks, database: TestDatabase) -> None:
     loud, quiet = make_tenant(database), make_tenant(database)
     boxes = [loud.agent(verbs=VERBS) for _ in range(4)] + [quiet.agent(verbs=VERBS)]
-    for number, box in enumerate(boxes):
+    for box in boxes:
         box.publish()
-        hooks.active(box, url=f"https://h{number}.example.com/")
-    turns = hooks.relay().acquire_leases(Capacity(2)).leases
+    turns = hooks.lease(*map(hooks.active, boxes), capacity=Capacity(2))
     assert {turn.callback.tenant_id for turn in turns} == {loud.id, quiet.id}
 
 
 def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: AgentInbox) -> None:
     callback = hooks.active(inbox)
-    relay = hooks.relay()
-    assert relay.challenge_due(limit=5) == 0
+    assert challenge_due(hooks.challenger, limit=5) == 0
     pass_time(hooks.database, days=3, seconds=1)
     hooks.receiver.answering = right()
-    assert relay.challenge_due(limit=5) == 1
+    assert challenge_due(hooks.challenger, limit=5) == 1
     assert hooks.now(callback).status == "active"
-    assert relay.challenge_due(limit=5) == 0
+    assert challenge_due(hooks.challenger, limit=5) == 0
     pass_time(hooks.database, days=3, seconds=1)
     answer_with(hooks, 200)  # Without the response to the challenge.
     for _ in range(3):
-        assert relay.challenge_due(limit=5) == 1
+        assert challenge_due(hooks.challenger, limit=5) == 1
         pass_time(hooks.database, 20 * 60)
     assert hooks.now(callback).status == "suspended"
 
@@ -80,13 +81,13 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: A
 def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
     hooks: Hooks, inbox: AgentInbox
 ) -> None:
-    callback, relay = hooks.active(inbox), hooks.relay()
+    callback = hooks.active(inbox)
     hooks.receiver.answering = right()
 
     def resume() -> int:
         hooks.decide(callback, CallbackTransition.SUSPEND)
         hooks.decide(callback, CallbackTransition.RESUME)
-        return relay.challenge_due(limit=5)
+        return challenge_due(hooks.challenger, limit=5)
 
     assert [resume() for _ in range(3)] == [0, 0, 0]
     pass_time(hooks.database, 61 * 60)
@@ -111,15 +112,18 @@ def test_unexpected_call_error_counts_only_against_the_callback(
 
 
 def test_error_before_the_call_releases_the_event(
-    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+    caplog: pytest.LogCaptureFixture,
+    hooks: Hooks,
+    inbox: AgentInbox,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     event_id = inbox.publish().event_id
     hooks.active(inbox)
     monkeypatch.setattr(
         sending, "build_signed_headers", lambda *_, **__: int("nobody foresaw this")
     )
-    with pytest.raises(ValueError, match="foresaw"):
-        hooks.pass_once()
+    assert hooks.pass_once() == 1
+    assert "nobody foresaw this" in caplog.text
     event = inbox.read(event_id)
     assert (event["status"], event["attempts"]) == ("pending", 0)
 
@@ -140,7 +144,7 @@ def test_challenge_error_does_not_block_other_callbacks(
 
     monkeypatch.setattr(hooks.secrets, "load_live", broken_once)
     with pytest.raises(KeyError):
-        hooks.relay().challenge_due(limit=5)
+        challenge_due(hooks.challenger, limit=5)
     assert len(hooks.receiver.requests) == 1
     assert len({hooks.row(callback).challenge_due_at for callback in ones}) == 2
 

@@ -7,18 +7,16 @@ import hashlib
 import hmac
 import re
 from datetime import UTC, datetime
-from ipaddress import ip_address
 
 import pytest
 from http_message_signatures import HTTPMessageVerifier, HTTPSignatureKeyResolver, algorithms
 from joserfc.jwk import OKPKey
 from requests import Request
 
-from restante.callbacks.delivery.messages import classify_status, compute_backoff
-from restante.callbacks.delivery.reply import parse_retry_after
+from restante.callbacks.delivery.reply import Reply, parse_retry_after
+from restante.callbacks.delivery.rules import decide
 from restante.callbacks.delivery.signing import WebhookKeys, build_signed_headers
 from restante.callbacks.secrets import decode_key
-from restante.egress.client import EgressResponse
 from restante.egress.url import parse_url
 from restante.models.callbacks import DeliveryOutcome
 
@@ -101,15 +99,7 @@ def test_standard_webhooks_with_both_secrets() -> None:
     ],
 )
 def test_status_code_maps_to_outcome(status: int, outcome: DeliveryOutcome) -> None:
-    assert classify_status(status) is outcome
-
-
-def test_backoff_grows_to_15_minutes_with_full_jitter() -> None:
-    assert all(compute_backoff(1, None).total_seconds() <= 4 for _ in range(50))
-    assert max(compute_backoff(30, None).total_seconds() for _ in range(200)) <= 900
-    assert min(compute_backoff(30, None).total_seconds() for _ in range(200)) < 300
-    delay = classify_status(200) and compute_backoff(1, None)
-    assert compute_backoff(0, delay) >= delay
+    assert decide(Reply(status, 0), passes_challenge=lambda: False).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -130,8 +120,4 @@ def test_backoff_grows_to_15_minutes_with_full_jitter() -> None:
     ids=lambda said: str(said)[:30],
 )
 def test_retry_after_header_is_parsed(said: str, seconds: int | None) -> None:
-    response = EgressResponse(
-        503, {"retry-after": said}, b"", False, ip_address("8.8.8.8"), None, 0.1
-    )
-    delay = parse_retry_after(response, datetime(2026, 1, 1))
-    assert (None if delay is None else delay.total_seconds()) == seconds
+    assert parse_retry_after(said, datetime(2026, 1, 1)) == (seconds or 0)

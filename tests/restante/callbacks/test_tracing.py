@@ -8,14 +8,14 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
-from restante.callbacks.delivery.relay import Relay
+from restante.callbacks.delivery.dispatcher import Dispatcher
 from restante.callbacks.delivery.sender import untraced
 from restante.egress.errors import FailureCause
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import CallbackMode
 from restante_server.tracing import make_delivery_tracing
-from tests.blueprints.support.callbacks import http
-from tests.restante.callbacks.fakes import Hooks
+from tests.blueprints.support.callbacks import dispatch_once
+from tests.restante.callbacks.fakes import Hooks, answer_deliveries_with
 from tests.support.factories import AgentInbox, pass_time
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
@@ -28,11 +28,11 @@ def exporter() -> InMemorySpanExporter:
 
 
 @pytest.fixture
-def relay(hooks: Hooks, exporter: InMemorySpanExporter) -> Relay:
+def dispatcher(hooks: Hooks, exporter: InMemorySpanExporter) -> Dispatcher:
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
-    instance = hooks.relay()
-    instance.tracing = make_delivery_tracing(provider)
+    instance = hooks.dispatcher()
+    instance.sender.tracing = make_delivery_tracing(provider)
     return instance
 
 
@@ -50,11 +50,11 @@ def span_attributes(span: ReadableSpan) -> dict[str, object]:
 
 
 def test_delivery_span_continues_and_propagates_event_trace(
-    hooks: Hooks, inbox: AgentInbox, relay: Relay, exporter: InMemorySpanExporter
+    hooks: Hooks, inbox: AgentInbox, dispatcher: Dispatcher, exporter: InMemorySpanExporter
 ) -> None:
     event_id = inbox.publish(traceparent=SENT, payload=b'{"n":"planted"}').event_id
     callback = hooks.active(inbox)
-    assert hooks.pass_once(relay) == 1
+    assert dispatch_once(dispatcher) == 1
     (span,) = exporter.get_finished_spans()
     assert (span.name, span.kind) == ("callback deliver", SpanKind.CLIENT)
     assert span.context.trace_id == int(TRACE, 16)
@@ -77,21 +77,19 @@ def test_delivery_span_continues_and_propagates_event_trace(
 
 
 def test_each_attempt_has_a_span_and_failures_are_errors(
-    hooks: Hooks, inbox: AgentInbox, relay: Relay, exporter: InMemorySpanExporter
+    hooks: Hooks, inbox: AgentInbox, dispatcher: Dispatcher, exporter: InMemorySpanExporter
 ) -> None:
     inbox.publish(traceparent=SENT)
-    callback = hooks.active(inbox)
+    hooks.active(inbox)
     hooks.receiver.failing = FailureCause.CONNECT
-    hooks.pass_once(relay)
+    dispatch_once(dispatcher)
     hooks.receiver.failing = None
-    hooks.receiver.answering = lambda _: http(b"", status=503)
-    pass_time(hooks.database, 2)
-    hooks.make_due(callback)
-    hooks.pass_once(relay)
-    hooks.receiver.answering = lambda _: http(b"", status=202)
-    pass_time(hooks.database, 2)
-    hooks.make_due(callback)
-    hooks.pass_once(relay)
+    answer_deliveries_with(hooks, 503)
+    pass_time(hooks.database, 10)
+    dispatch_once(dispatcher)
+    answer_deliveries_with(hooks, 202)
+    pass_time(hooks.database, 10)
+    dispatch_once(dispatcher)
     spans = exporter.get_finished_spans()
     assert [span_attributes(span)["outcome"] for span in spans] == ["failed", "failed", "accepted"]
     assert [span_attributes(span).get("http.response.status_code") for span in spans] == [
@@ -105,11 +103,11 @@ def test_each_attempt_has_a_span_and_failures_are_errors(
 
 
 def test_notify_delivery_starts_a_new_trace(
-    hooks: Hooks, inbox: AgentInbox, relay: Relay, exporter: InMemorySpanExporter
+    hooks: Hooks, inbox: AgentInbox, dispatcher: Dispatcher, exporter: InMemorySpanExporter
 ) -> None:
     inbox.publish(traceparent=SENT)
     hooks.active(inbox, mode=CallbackMode.NOTIFY)
-    assert hooks.pass_once(relay) == 1
+    assert dispatch_once(dispatcher) == 1
     (span,) = exporter.get_finished_spans()
     assert (span.name, span.parent) == ("callback notify", None)
     assert head(hooks.receiver.requests[0])["traceparent"].split("-")[2] == (

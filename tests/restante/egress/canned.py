@@ -50,6 +50,12 @@ class CannedLine:
     def receive(self) -> bytes:
         return self._pieces.pop(0) if self._pieces else b""
 
+    def is_idle(self) -> bool:
+        return False
+
+    def was_reset(self, wait_seconds: float) -> bool:
+        return False
+
     def close(self) -> None:
         self.closed = True
 

@@ -9,7 +9,6 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 import trustme
@@ -18,7 +17,6 @@ from restante.egress.connection import (
     ConnectionTimeouts,
     Connector,
     Deadline,
-    RequestGroup,
     _TcpConnection,
     _TlsConnection,
     create_tls_context,
@@ -198,24 +196,6 @@ def test_response_may_take_all_of_the_remaining_time(
         egress_to(server, ca_file=ca_file).send("POST", server.url, headers={}, **limit)
     assert timeouts[0] <= 60  # The handshake keeps its short limit.
     assert timeouts[-1] > 3000
-
-
-def test_wait_continues_after_an_answer_in_the_requests_group() -> None:
-    clock, group, peer = FakeClock(), RequestGroup(), Mock()
-    deadline, started_at = Deadline(10, clock), clock.now
-    deadline.restart(60, group)
-
-    def time_out(_size: int) -> bytes:
-        group.answered_at = started_at + 45
-        clock.now += peer.settimeout.call_args.args[0]
-        raise TimeoutError
-
-    peer.recv = time_out
-    connection = _TcpConnection(peer, deadline, 5)
-    connection.end_handshake()
-    with pytest.raises(CallFailed) as failed:
-        connection.receive()
-    assert (failed.value.cause, clock.now - started_at) == (FailureCause.TIMEOUT, 105)
 
 
 def test_closed_port_fails_to_connect(authority: trustme.CA, ca_file: Path) -> None:

@@ -10,12 +10,12 @@ import pytest
 
 from restante.egress.errors import BlockReason, CallFailed, EgressRefused
 from restante.egress.policy import OwnHosts, Policy
-from tests.restante.egress.canned import FakeDialer, FakeResolver, answer_of, canned
+from tests.restante.egress.canned import CannedLine, FakeDialer, FakeResolver, answer_of, canned
 from tests.support.vectors.ssrf import CASES, LITERALS, OTHERS, verdicts
 
 
 def run_case(
-    case: dict[str, Any], *, call: bool, demo_port: int | None = None
+    case: dict[str, Any], *, call: bool, demo_port: int | None = None, keep_for: bytes | None = None
 ) -> tuple[str, list[str]]:
     """The verdict on a case, and the addresses that were dialled."""
     op = case.get("op", "register")
@@ -35,7 +35,7 @@ def run_case(
             first = number == 0 and not op.startswith(("challenge", "fetch"))
             if first and not (call and rounds == 1):
                 egress.check(case["url"])
-            elif not egress.send("POST", case["url"], headers={}, body=b"{}").ok:
+            elif not egress.send("POST", case["url"], headers={}, body=b"{}", keep_for=keep_for).ok:
                 verdict = "reject"
     except (EgressRefused, CallFailed):
         verdict = "reject"
@@ -50,6 +50,18 @@ def test_ssrf_vector_gets_expected_verdict(case: dict[str, Any], *, call: bool) 
     assert set(dialled) <= set(case.get("may_connect", ()))
     if call and verdict == "allow":
         assert dialled
+
+
+@pytest.mark.parametrize("case", OTHERS, ids=lambda case: case["id"])
+def test_kept_connection_reaches_only_allowed_addresses(
+    case: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(CannedLine, "is_idle", lambda _: True)
+    monkeypatch.setattr(CannedLine, "receive", lambda _: answer_of(case))
+    verdict, dialled = run_case(case, call=True, keep_for=b"callback")
+    assert set(dialled) <= set(case.get("may_connect", ()))
+    # After a change in DNS, a request may still use the connection to the checked address.
+    assert verdict in verdicts(case) or (len(case["resolves_to"]) > 1 and len(dialled) == 1)
 
 
 def test_demo_exception_changes_no_verdict() -> None:

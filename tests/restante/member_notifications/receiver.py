@@ -43,5 +43,11 @@ class NotificationReceiver:
     def receive(self) -> bytes:
         return http(b"secret-response", status=self.status)
 
+    def is_idle(self) -> bool:
+        return False
+
+    def was_reset(self, wait_seconds: float) -> bool:
+        return False
+
     def close(self) -> None:
         pass

@@ -8,13 +8,12 @@ from collections import defaultdict
 import pytest
 from sqlalchemy import Table, func, select
 
-from restante.callbacks.delivery.capacity import Capacity
-from restante.callbacks.delivery.scheduler import lease_callbacks
 from restante.models import metadata
 from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, InboxEvent
 from restante.models.policies import POLICIES, NotPruned, PrunedBy
 from restante.notifications import tailer
 from restante_server.jobs.runtime import make_maintenance_jobs
+from tests.restante.callbacks.fakes import Hooks
 from tests.restante.operations.full_tenant import dump, make_full_tenant
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import pass_time
@@ -89,7 +88,7 @@ def test_jobs_leave_a_suspended_tenant_alone_until_it_is_resumed(database: TestD
     jobs = make_maintenance_jobs(database)
     for _ in range(2):
         results = {job.name: job.run_once() for job in jobs}
-        database.run(lambda session: lease_callbacks(session, Capacity()))
+        Hooks(database).pass_once()
     after = dump(database)
     frozen = [
         ArchivedEvent.__table__,

@@ -21,7 +21,6 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import event
 
-from restante.callbacks.delivery.capacity import Capacity
 from restante.inbox.state import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
@@ -170,7 +169,7 @@ def typical(server: SimulatedJobs) -> TypicalTenant:
     )
     secrets = SourceSecrets([SECRET_KEY])
     hooked.run(lambda s: source(s, team.tenant.admin, secrets, recipients=["reviewer"]))
-    server.get_job("callbacks")._relay = hooks.relay()
+    server.get_job("callbacks").dispatcher.sender.egress = hooks.egress
     team.notifier.depths = server.get_job("member_notifications")._notifier.depths
     server.get_job("member_notifications")._notifier = team.notifier
     server.time.run(SETTLE_SECONDS)
@@ -248,8 +247,8 @@ def test_work_does_not_grow_with_inboxes_or_stored_events(
     server.time.run(180)
     large = count_sqlite_work(server, inbox, events)
     assert large["statements"] <= small["statements"] * 1.01
-    # Alerts still read the row of each agent once a minute.
-    assert large["instructions"] <= small["instructions"] * 1.03
+    # Alerts still read the row of each agent once a minute, with about 32 instructions.
+    assert large["instructions"] - small["instructions"] <= 60 * 3 * 33
 
 
 def test_webhook_is_notified_and_reminded_in_time(
@@ -265,7 +264,10 @@ def test_webhook_is_taken_over_when_the_lease_of_another_host_ends(
     server: SimulatedJobs, typical: TypicalTenant
 ) -> None:
     typical.hooked.publish()
-    assert typical.hooks.relay().acquire_leases(Capacity()).leases
+    other_host = typical.hooks.dispatcher()
+    other_host.start_thread = lambda _: None  # It dies after taking the lease.
+    other_host.poll()
+    assert other_host.dispatch()
     assert not server.time.run(59, lambda: typical.hooks.receiver.requests)
     assert server.time.run(2, lambda: typical.hooks.receiver.requests)
 

@@ -1,4 +1,4 @@
-"""Test that a hanging webhook receiver does not delay others, and that a backlog keeps moving."""
+"""Test that a hanging webhook receiver does not delay others."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
-from unittest.mock import Mock
 
 import orjson
 import pytest
 
-from restante_server.jobs.callbacks import WebhookJob, start_threads
+from restante_server.jobs.callbacks import CallbackJob, start_thread
 from tests.blueprints.support.callbacks import WebhookReceiver, http
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases.per_worker import TestDatabase
@@ -44,10 +43,10 @@ def hooks(database: TestDatabase) -> Hooks:
 
 
 @pytest.fixture
-def service(hooks: Hooks) -> Iterator[WebhookJob]:
-    relay = hooks.relay()
-    relay.start_tasks = start_threads
-    service = WebhookJob(relay)
+def service(hooks: Hooks) -> Iterator[CallbackJob]:
+    dispatcher = hooks.dispatcher()
+    dispatcher.start_thread = start_thread
+    service = CallbackJob(dispatcher)
     service.pause_seconds = 0.05
     yield service
     hooks.receiver.may_answer.set()  # type: ignore[attr-defined]  # it is a Hanging
@@ -60,7 +59,7 @@ def is_done(box: AgentInbox) -> bool:
 
 @pytest.mark.slow
 def test_receivers_that_hang_delay_no_other(
-    hooks: Hooks, database: TestDatabase, service: WebhookJob
+    hooks: Hooks, database: TestDatabase, service: CallbackJob
 ) -> None:
     receiver = hooks.receiver
     assert isinstance(receiver, Hanging)
@@ -80,27 +79,3 @@ def test_receivers_that_hang_delay_no_other(
     assert not any(map(is_done, boxes[:HANGING_COUNT]))
     receiver.may_answer.set()
     wait_until(lambda: all(map(is_done, boxes)), "those that hung go on")
-
-
-def test_backlog_continues_without_a_pause_after_each_lease(
-    hooks: Hooks, database: TestDatabase, service: WebhookJob, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("restante.callbacks.delivery.relay.MAX_DELIVERIES_PER_LEASE", 1)
-    monkeypatch.setattr(service, "next_pause", lambda: 3_600)
-    service.due = None  # Otherwise a pause lasts at most a second.
-    box = make_tenant(database).agent(verbs=VERBS)
-    hooks.active(box)
-    box.publish_many([box.publication()] * 4)
-    service.start()
-    wait_until(lambda: is_done(box), "the whole backlog")
-
-
-def test_lease_that_empties_its_inbox_causes_no_extra_pass(
-    hooks: Hooks, database: TestDatabase, service: WebhookJob, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(service, "wake", wake := Mock())
-    box = make_tenant(database).agent(verbs=VERBS)
-    hooks.active(box)
-    box.publish()
-    assert service.run_once()["sent"] == 1
-    wake.assert_not_called()

@@ -87,7 +87,7 @@ class Receiver:
 
     def _serve(self, plain: socket.socket, sender: tuple[str, int]) -> None:
         plain.settimeout(15)
-        # A relay that is killed or loses its lease leaves an incomplete request.
+        # A server that is killed or loses its lease leaves an incomplete request.
         with (
             suppress(OSError, ValueError),
             self._context.wrap_socket(plain, server_side=True) as connection,
@@ -131,7 +131,7 @@ class Webhooks:
             run(lambda s: s.execute(delete(CallbackChallenge)))  # These rows limit the rate.
             agent = run(lambda s: load_active_agents(s, [agent_id]))[agent_id]
             url = f"https://{HOST}:{self.receiver.port}/{next(self._paths)}"
-            self.active[agent_id] = hooks.active(agent, url=url)
+            self.active[agent_id] = hooks.active(agent, url=url, timeout_seconds=3)
 
     def end(self, agent_id: bytes, step: CallbackTransition) -> None:
         """Remove or reject an agent's webhook, and record the claims that may still be delivered."""

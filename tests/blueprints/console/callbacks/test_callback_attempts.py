@@ -13,7 +13,7 @@ from restante.models.callbacks import CallbackResponse
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.administration import administrator, run_bulk_jobs
-from tests.blueprints.support.callbacks import call_out_to, http, run_relay_once
+from tests.blueprints.support.callbacks import call_out_to, deliver_once, http
 from tests.support.jobs import make_job
 from tests.support.world import World
 
@@ -24,7 +24,7 @@ def fail_delivery(webhook: CallbackSetup) -> tuple[str, str]:
     """Fail one delivery with `BODY`, and return the IDs of the callback and the event."""
     callback_id, event_id = webhook.approve_new(), webhook.publish()
     webhook.respond_with(502, BODY)
-    assert run_relay_once(webhook.outside) == 1
+    assert deliver_once(webhook.outside) == 1
     return callback_id, event_id
 
 
@@ -105,7 +105,7 @@ def test_excerpt_is_not_stored_if_the_event_is_erased_during_the_request(
         return http(BODY, status=500)
 
     webhook.outside.receiver.answering = erase_then_fail
-    assert run_relay_once(webhook.outside) == 1
+    assert deliver_once(webhook.outside) == 1
     assert count_excerpts(webhook.world) == 0
 
 
@@ -140,7 +140,7 @@ def test_network_causes_are_shown_only_to_admins(webhook: CallbackSetup) -> None
         outside = call_out_to(webhook.world, **network)
         outside.receiver.failing = cause
         webhook.world.pass_time(40)
-        assert run_relay_once(outside) == 1
+        assert deliver_once(outside) == 1
         path = webhook.open_latest_attempt(callback_id)
         assert f"Not delivered: {label}" in webhook.admin.page.text
         assert "10.0.0.7" not in webhook.admin.answer.text

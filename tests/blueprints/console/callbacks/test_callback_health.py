@@ -8,7 +8,7 @@ from tests.blueprints.console.support.callbacks import (
     CallbackSetup,
     add_attempts,
 )
-from tests.blueprints.support.callbacks import register, registered, run_relay_once
+from tests.blueprints.support.callbacks import deliver_once, register, registered
 
 
 def read_health_line(webhook: CallbackSetup, callback_id: str) -> str:
@@ -36,7 +36,7 @@ def test_health_follows_approval_failure_and_recovery(webhook: CallbackSetup) ->
     webhook.respond_with(502)
     for seconds in (0, 151):
         webhook.world.pass_time(seconds)
-        assert run_relay_once(webhook.outside) == 1
+        assert deliver_once(webhook.outside) == 1
     failure = "last 2 deliveries returned HTTP 502. Next retry within 2 min."
     assert read_health_line(webhook, callback_id) == f"Failing: {failure}"
     assert f"is failing hooks.example.com/restante: {failure}" in read_alerts(webhook)
@@ -47,7 +47,7 @@ def test_health_follows_approval_failure_and_recovery(webhook: CallbackSetup) ->
 
     webhook.respond_with(204)
     webhook.world.pass_time(151)
-    assert run_relay_once(webhook.outside) == 1
+    assert deliver_once(webhook.outside) == 1
     assert read_health_line(webhook, callback_id).startswith("Healthy: last delivery succeeded")
     assert "33% of the last 3 deliveries" in webhook.admin.page.text
     assert "callback" not in read_alerts(webhook)

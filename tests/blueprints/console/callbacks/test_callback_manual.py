@@ -14,13 +14,14 @@ from sqlalchemy import update
 from standardwebhooks import Webhook
 
 from restante.callbacks.delivery.capacity import Capacity
+from restante.callbacks.delivery.scheduler import is_current, lease_callbacks
 from restante.callbacks.monitoring.manual import BURST
 from restante.callbacks.registration.challenger import Challenger
 from restante.models.callbacks import Callback
 from restante_agent.callbacks import ChallengeResponse, Verifier
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup
-from tests.blueprints.support.callbacks import SECRET, http, make_relay, registered, run_relay_once
+from tests.blueprints.support.callbacks import SECRET, deliver_once, http, registered
 from tests.restante.egress.servers import egress_to, serving
 from tests.support.world import World
 
@@ -115,7 +116,7 @@ def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
     callback_id = webhook.approve_new()
     event_id = webhook.publish(backoff={"base_seconds": 300, "max_seconds": 600})
     webhook.respond_with(status)
-    assert run_relay_once(webhook.outside) == 1
+    assert deliver_once(webhook.outside) == 1
     webhook.world.pass_time(2)
     assert f"Failing: last delivery returned HTTP {status}. Next retry within" in webhook.page(
         callback_id
@@ -126,7 +127,7 @@ def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
     for message in ("The retry has started.", "No delivery is waiting for a retry."):
         webhook.does(callback_id, "retry")
         assert message in webhook.admin.follow().text
-    assert run_relay_once(webhook.outside) == 1
+    assert deliver_once(webhook.outside) == 1
     assert webhook.agent.get(f"A/inbox/{event_id}").json["status"] == "completed"
     assert actions(webhook.world).count(("callback.retry", "done")) == 1
 
@@ -135,21 +136,21 @@ def test_retry_now_leaves_a_running_lease_alone(webhook: CallbackSetup) -> None:
     callback_id = webhook.approve_new()
     webhook.publish()
     webhook.respond_with(502)
-    run_relay_once(webhook.outside)
+    deliver_once(webhook.outside)
     webhook.does(callback_id, "retry")
-    relay = make_relay(webhook.outside)
-    (lease,) = relay.acquire_leases(Capacity()).leases
+    run, ids = webhook.world.state.database.run, [webhook.row(callback_id).callback_id]
+    (lease,), _ = run(lambda s: lease_callbacks(s, ids, Capacity()))
     before = webhook.row(callback_id)
     webhook.does(callback_id, "retry")
     assert webhook.row(callback_id) == before
-    assert relay.run_lease(lease) == 1
+    assert run(lambda s: is_current(s, lease))
 
 
 def test_sdk_passes_an_event_with_the_test_type_to_the_handler(webhook: CallbackSetup) -> None:
     webhook.approve_new()
     webhook.publish(type="callback_test")
     webhook.respond_with(204)
-    run_relay_once(webhook.outside)
+    deliver_once(webhook.outside)
     head, _, body = webhook.outside.receiver.requests[-1].partition(b"\r\n\r\n")
     headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n")[1:])
     assert Verifier(secrets=[SECRET]).verify("POST", "", headers, body).body == json.loads(body)

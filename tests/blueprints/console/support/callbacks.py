@@ -7,19 +7,26 @@ from datetime import timedelta
 from functools import cached_property
 from typing import Any
 
-from sqlalchemy import select, update
+from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.callbacks.delivery.attempt_log import build_attempt
 from restante.callbacks.delivery.excerpts import store_excerpt
-from restante.callbacks.delivery.messages import DeliveryResult, classify_status
-from restante.callbacks.monitoring.attempts import insert_attempt
+from restante.callbacks.delivery.reply import Reply
+from restante.callbacks.delivery.rules import decide
 from restante.ids import Prefix, decode_id, encode_id, new_id
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackAttempt
 from restante.models.members import Role
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.callbacks import FakeReceiver, call_out_to, http, registered
+from tests.blueprints.support.callbacks import (
+    FakeReceiver,
+    call_out_to,
+    deliveries_get,
+    http,
+    registered,
+)
 from tests.support.world import Caller, World, verbs
 
 
@@ -58,9 +65,14 @@ class CallbackSetup:
         return str(self.producer.publish(self.agent, **fields)[0]["event_id"])
 
     def respond_with(self, status: int, body: bytes = b"") -> None:
-        """Set the receiver's response. A failure asks for a retry in 150 seconds."""
+        """Set the receiver's response. A failure asks for a retry in 150 seconds.
+
+        With 502, the endpoint also fails challenges.
+        """
         response = http(body, status=status, fields="Retry-After: 150\r\n")
-        self.outside.receiver.answering = lambda _: response
+        self.outside.receiver.answering = (
+            (lambda _: response) if status == 502 else deliveries_get(response)
+        )
 
     def open_latest_attempt(self, callback_id: str) -> str:
         """Open the page of the newest attempt as the admin, and return its path."""
@@ -101,10 +113,8 @@ def add_attempts(world: World, callback_id: str, *statuses: int, event_id: str =
             attempt_id, at = new_id(), start + timedelta(seconds=47 * number)
             headers = {"Content-Type": "application/json", "webhook-id": event_id or callback_id}
             headers |= {"webhook-signature": "v1,c2lnbmF0dXJl"}
-            outcome = classify_status(status)
-            result = DeliveryResult(
-                outcome, status, 0.04 + number % 7 / 90, request_headers=headers
-            )
+            reply = Reply(status, 0.04 + number % 7 / 90, request_headers=headers)
+            outcome = decide(reply, passes_challenge=lambda: False).outcome
             if outcome.is_success:
                 values |= {"failures": 0, "failing_since": None, "circuit": "closed"}
                 values |= {"delivered_at": at, "due_at": now}
@@ -114,15 +124,12 @@ def add_attempts(world: World, callback_id: str, *statuses: int, event_id: str =
                 values |= {"due_at": at + timedelta(minutes=15)}
                 store_excerpt(session, attempt_id, raw, b"<h1>Bad Gateway</h1>", event_id=raw_event)
             next_at = None if outcome.is_success else values["due_at"]
-            insert_attempt(
-                session,
-                attempt_id,
-                raw,
-                result,
-                at=at,
-                attempt=1,
-                event_id=raw_event,
-                next_at=next_at,
+            values["retry_at"] = next_at
+            row = build_attempt(attempt_id, raw, reply, outcome, at)
+            session.execute(
+                insert(CallbackAttempt).values(
+                    **row, attempt=1, event_id=raw_event, next_at=next_at
+                )
             )
         session.execute(update(Callback).filter_by(callback_id=raw).values(values))
         return encode_id(Prefix.ATTEMPT, attempt_id)

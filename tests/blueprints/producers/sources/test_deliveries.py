@@ -14,9 +14,9 @@ from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
+    deliver_once,
     http,
     registered,
-    run_relay_once,
 )
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.problems import problem
@@ -136,7 +136,7 @@ def test_event_is_forwarded_to_an_agents_webhook(
     sender = create_sender(world, recipients=[callback_agent.id])
     sender.deliver(UNUSUAL)
     fake_receiver.receiver.answering = lambda _: http(b"")
-    assert run_relay_once(fake_receiver) == 1
+    assert deliver_once(fake_receiver) == 1
     forwarded = json.dumps(fake_receiver.receiver.bodies[-1])
     assert f'"kind": "source", "id": "{sender.source_id}"' in forwarded
     assert json.dumps(json.loads(UNUSUAL)) in forwarded

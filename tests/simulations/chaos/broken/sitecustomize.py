@@ -27,18 +27,6 @@ def no_fence(lifecycle: Any) -> None:
     lifecycle.check_fence = lambda row, *args: None if row.state == claimed else real(row, *args)
 
 
-def probe_with_same_event(bad_events: Any) -> None:
-    """After a callback's failure, always send the first event of the inbox again."""
-
-    class FirstEventChooser(bad_events.EventChooser):
-        is_probing = False
-
-        def choose(self, candidates: Any) -> Any:
-            return candidates
-
-    bad_events.EventChooser = FirstEventChooser
-
-
 def commit_before_event(requests: Any) -> None:
     """Commit the idempotency key first and the events in a later transaction."""
     write = requests.write_batches
@@ -159,7 +147,6 @@ BROKEN = {
     "stale_ordering_keys": ("restante.inbox.publishing.publish", stale_ordering_keys),
     "refund_failed_runs": ("restante.inbox.leasing.resume", refund_failed_runs),
     "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),
-    "probe_with_same_event": ("restante.callbacks.delivery.bad_events", probe_with_same_event),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
     "expire_without_recheck": ("restante.inbox.state.timers", expire_without_recheck),
@@ -167,12 +154,12 @@ BROKEN = {
 }
 
 
-def shorten_webhook_waits(delivery: Any) -> None:
-    """Let another relay take over after five seconds instead of a minute, and retry after one."""
-    delivery.EVENT_LEASE_SECONDS = 5
-    delivery.PAUSES_SECONDS = (1.3,)
-    delivery.MAX_BACKOFF = timedelta(seconds=1)
-    sys.modules["restante.callbacks.delivery.scheduler"].LEASE_DURATION = timedelta(seconds=5)
+def shorten_webhook_waits(exchange: Any) -> None:
+    """Let another server take over after seconds instead of a minute, and retry after one."""
+    exchange.settling.EVENT_LEASE_SECONDS = exchange.settling.HOLD_MARGIN_SECONDS = 5
+    exchange.pacing.WAITS_SECONDS = (1,)
+    exchange.pacing.MAX_DELAY_SECONDS = 1
+    exchange.scheduler.LEASE_DURATION = timedelta(seconds=5)
 
 
 class PatchingFinder:
@@ -209,5 +196,5 @@ if wanted := os.environ.get("CHAOS_BROKEN"):
     sys.meta_path.insert(0, PatchingFinder(*BROKEN[wanted]))
 if "CHAOS_WEBHOOKS" in os.environ:
     sys.meta_path.insert(
-        0, PatchingFinder("restante.callbacks.delivery.messages", shorten_webhook_waits)
+        0, PatchingFinder("restante.callbacks.delivery.exchange", shorten_webhook_waits)
     )
