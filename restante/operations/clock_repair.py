@@ -46,6 +46,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Callback.due_at: case((Callback.failures > 0, MAX_DELAY_SECONDS), else_=0),
     Callback.manual_limit_resets_at: HOUR.total_seconds(),
     Callback.retry_at: MAX_DELAY_SECONDS,
+    Callback.timed_out_at: 0,
     CallbackChallenge.sent_at: 0,
     CommitMark.marked_at: 0,
     DeviceAuthorization.polled_at: 0,

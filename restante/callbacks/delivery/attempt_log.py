@@ -38,6 +38,9 @@ def record_attempts(
     """Store and count the finished deliveries. `settled_ids` has the events that they have settled."""
     rows = []
     for request in requests:
+        if request.is_challenge and request.challenge and request.challenge.reason:
+            # A paused callback gets no deliveries, but an alert on this metric must stay on.
+            record_metric(session, EngineMetric.CALLBACK_TRIED, DeliveryOutcome.FAILED.value)
         if request.ending is None:
             continue
         reply, outcome, event = request.ending.reply, request.ending.decision.outcome, request.event

@@ -11,6 +11,7 @@ from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
     deliver_once,
+    deliveries_get,
     http,
     registered,
 )
@@ -31,13 +32,13 @@ def test_attempts_are_listed_newest_first_until_pruned(
     paths = (f"A/callbacks/{callback_id}/attempts", f"admin/callbacks/{callback_id}/attempts")
     assert callback_agent.get(paths[0]).json == {"attempts": [], "next_page_token": None}
     (event,) = admin.publish(callback_agent)
-    fake_receiver.receiver.answering = lambda _: http(b"secret text", status=503)
-    assert deliver_once(fake_receiver) == 1
     fake_receiver.names._answers = [["10.0.0.1"]]
-    world.pass_time(5)
     assert deliver_once(fake_receiver) == 1
     fake_receiver.names._answers = [["93.184.215.14"]]
-    fake_receiver.receiver.answering = lambda _: http(b"")
+    fake_receiver.receiver.answering = deliveries_get(http(b"secret text", status=503))
+    world.pass_time(5)
+    assert deliver_once(fake_receiver) == 1
+    fake_receiver.receiver.answering = deliveries_get(http(b""))
     world.pass_time(9)
     assert deliver_once(fake_receiver) == 1
     first = callback_agent.get(f"{paths[0]}?limit=2").json
@@ -45,8 +46,8 @@ def test_attempts_are_listed_newest_first_until_pruned(
     reported: list[dict[str, Any]] = first["attempts"] + rest["attempts"]
     assert [(a["outcome"], a["status"], a["duration_ms"]) for a in reported] == [
         ("delivered", 200, 0),
-        ("failed", None, None),  # network errors all look the same and have no duration
         ("failed", 503, 0),
+        ("failed", None, None),  # network errors all look the same and have no duration
     ]
     assert {(a["event_id"], a["attempt"]) for a in reported} == {(event["event_id"], 1)}
     assert [a["next_try_at"] is None for a in reported] == [True, False, False]

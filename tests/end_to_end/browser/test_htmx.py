@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from tests.blueprints.console.support.callbacks import add_attempts
 from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.passkeys import age_sessions
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
@@ -154,6 +155,8 @@ def test_approval_shows_errors_and_its_result_in_place(server: SeededServer, pag
     expect(page.get_by_role("button", name="Suspend callback")).to_be_visible()
     expect(alert).to_be_empty()
     expect(page.get_by_label("Reason")).to_be_empty()
+    add_attempts(server.world, server.ids["wanted"], 204)
+    expect(page.locator("#attempts")).to_contain_text("HTTP 204", timeout=60_000)
     assert page.evaluate("window.isSamePage")
 
 

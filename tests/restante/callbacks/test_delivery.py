@@ -291,6 +291,13 @@ def test_delivery_attempts_are_counted(hooks: Hooks, inbox: AgentInbox) -> None:
     hooks.pass_once()
     assert counted == [("callback_tried", ("delivered",))]
 
+    inbox.publish()
+    answer_with(hooks, 502)
+    for _ in range(3):  # One delivery, and two challenges during the pause.
+        hooks.pass_once()
+        pass_time(hooks.database, 60)
+    assert counted[1:] == [("callback_tried", ("failed",))] * 3
+
 
 def test_delivery_carries_the_last_progress(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()

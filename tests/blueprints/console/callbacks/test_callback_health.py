@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
-from restante.egress.errors import FailureCause
+from typing import Any
+
+import pytest
+
+from restante.egress.errors import CallFailed, FailureCause
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.callbacks import (
     CallbackSetup,
     add_attempts,
 )
-from tests.blueprints.support.callbacks import deliver_once, register, registered
+from tests.blueprints.support.callbacks import (
+    deliver_once,
+    deliveries_get,
+    http,
+    register,
+    registered,
+    right,
+)
 
 
 def read_health_line(webhook: CallbackSetup, callback_id: str) -> str:
@@ -27,17 +38,19 @@ def read_alerts(webhook: CallbackSetup) -> str:
     return " ".join(item.text for item in webhook.admin.page.all("ol", **{"class": "alerts"}))
 
 
+@pytest.mark.usefixtures("stopped_clock")
 def test_health_follows_approval_failure_and_recovery(webhook: CallbackSetup) -> None:
     callback_id = registered(webhook.agent)
     assert read_health_line(webhook, callback_id).startswith("Pending approval:")
     webhook.does(callback_id, "approve")
     assert read_health_line(webhook, callback_id).startswith("Ready:")
     webhook.publish()
-    webhook.respond_with(502)
+    webhook.respond_with(503)
     for seconds in (0, 151):
         webhook.world.pass_time(seconds)
         assert deliver_once(webhook.outside) == 1
-    failure = "last 2 deliveries returned HTTP 502. Next retry within 2 min."
+    webhook.world.pass_time(5)
+    failure = "last 2 deliveries returned HTTP 503. Next retry within 2 min."
     assert read_health_line(webhook, callback_id) == f"Failing: {failure}"
     assert f"is failing hooks.example.com/restante: {failure}" in read_alerts(webhook)
     webhook.admin.get("/callbacks?state=failing")
@@ -51,6 +64,49 @@ def test_health_follows_approval_failure_and_recovery(webhook: CallbackSetup) ->
     assert read_health_line(webhook, callback_id).startswith("Healthy: last delivery succeeded")
     assert "33% of the last 3 deliveries" in webhook.admin.page.text
     assert "callback" not in read_alerts(webhook)
+
+
+def test_paused_callback_says_why_its_challenges_fail(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new()
+    webhook.publish()
+    webhook.outside.receiver.answering = lambda body: (
+        right("x" * 32)(body) if "challenge" in body else http(b"", status=401)
+    )
+    deliver_once(webhook.outside)
+    assert "the response did not match the secret" in read_health_line(webhook, callback_id)
+    assert "Delivery resumes when the endpoint passes a challenge" in webhook.page(callback_id)
+
+
+def test_handler_error_appears_by_name_and_is_no_failure_of_the_endpoint(
+    webhook: CallbackSetup,
+) -> None:
+    callback_id = webhook.approve_new()
+    webhook.publish(max_attempts=1)
+    body = b'{"error": {"code": "<b>KeyError", "message": "currency"}}'
+    response = http(body, status=422, fields="Restante-Outcome: release\r\n")
+    webhook.outside.receiver.answering = deliveries_get(response)
+    deliver_once(webhook.outside)
+    line = read_health_line(webhook, callback_id)
+    assert (line.partition(":")[0], line.rpartition(" ")[2]) == ("Delivering", "<b>KeyError.")
+    text = webhook.page(callback_id)
+    assert "Handler error: <b>KeyError" in text
+    assert "100% of the last delivery" in text
+    assert "HTTP 422" not in text
+    assert "callback" not in read_alerts(webhook)
+
+
+def test_timeout_advises_a_lower_max_in_flight_until_it_is_changed(webhook: CallbackSetup) -> None:
+    def time_out(_body: Any) -> bytes:
+        raise CallFailed(FailureCause.TIMEOUT, "all threads are busy")
+
+    callback_id, advice = webhook.approve_new(), "lower max_in_flight"
+    assert advice not in webhook.page(callback_id)
+    webhook.publish()
+    webhook.outside.receiver.answering = time_out
+    deliver_once(webhook.outside)
+    assert advice in webhook.page(callback_id)
+    webhook.agent.call("PATCH", f"A/callbacks/{callback_id}", json={"max_in_flight": 2})
+    assert advice not in webhook.page(callback_id)
 
 
 def test_mixed_failures_name_only_the_latest_status(webhook: CallbackSetup) -> None:

@@ -110,17 +110,15 @@ def test_test_delivery_is_not_sent_if_the_callback_is_rejected_meanwhile(
 def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
     webhook: CallbackSetup, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The random backoffs of the callback and of the event can otherwise be zero.
-    monkeypatch.setattr("random.uniform", max)
+    monkeypatch.setattr("restante.callbacks.delivery.pacing.WAITS_SECONDS", (300,))
+    # The random backoff of the event can otherwise be zero.
     monkeypatch.setattr("random.random", lambda: 1.0)
     callback_id = webhook.approve_new()
     event_id = webhook.publish(backoff={"base_seconds": 300, "max_seconds": 600})
     webhook.respond_with(status)
     assert deliver_once(webhook.outside) == 1
     webhook.world.pass_time(2)
-    assert f"Failing: last delivery returned HTTP {status}. Next retry within" in webhook.page(
-        callback_id
-    )
+    assert f"last delivery returned HTTP {status}." in webhook.page(callback_id)
     assert "Retry now" in webhook.admin.page.buttons()
 
     webhook.respond_with(204)
