@@ -42,10 +42,12 @@ def cpu_seconds(*pids: int) -> float:
     """Return the CPU time of processes and their children. A process that has exited counts 0."""
     total = 0.0
     for pid in pids:
-        with suppress(FileNotFoundError, ProcessLookupError):
+        with suppress(OSError):
+            # This is the clock of clock_getcpuclockid(3). It includes threads that have ended.
+            total += time.clock_gettime(~pid << 3 | 2)
             for task in Path(f"/proc/{pid}/task").iterdir():
-                total += int((task / "schedstat").read_text().split()[0]) / 1e9
-                total += cpu_seconds(*map(int, (task / "children").read_text().split()))
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    total += cpu_seconds(*map(int, (task / "children").read_text().split()))
     return total
 
 
