@@ -81,7 +81,7 @@ collected: venv
 	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
-bench: venv ## Run the benchmarks, in about 15 minutes
+bench: venv ## Run the benchmarks, in about 35 minutes
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: size

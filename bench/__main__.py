@@ -24,7 +24,17 @@ from bench.harness.databases import NAMES, read_settings, start_backend
 from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.system import MachineLoad
 from bench.peers import PEERS
-from bench.scenarios import connected, idle, noisy_neighbor, relays, returning, snapshot, worker
+from bench.scenarios import (
+    callbacks,
+    connected,
+    idle,
+    noisy_neighbor,
+    relays,
+    returning,
+    snapshot,
+    utilization,
+    worker,
+)
 
 
 class Scenario(NamedTuple):
@@ -44,6 +54,10 @@ class Scenario(NamedTuple):
 SCENARIOS = {
     "worker": Scenario(worker.run, list(NAMES), list(PEERS)),
     "relays": Scenario(relays.run, ["sqlite", "mariadb"]),
+    "utilization": Scenario(utilization.run, ["sqlite", "mariadb"], ["nats", "rabbitmq"]),
+    "callback_wake": Scenario(callbacks.run_wake, ["sqlite", "mariadb"]),
+    "callback_idle": Scenario(callbacks.run_idle, ["sqlite", "mariadb"]),
+    "callback_hanging": Scenario(callbacks.run_hanging, ["sqlite", "mariadb"]),
     "returning": Scenario(returning.run, ["sqlite"], ["nats"]),
     "connected": Scenario(connected.run, ["sqlite"], ["nats"], tuned=False),
     "idle": Scenario(idle.run, list(NAMES), tuned=False),
@@ -108,6 +122,8 @@ def _make_parser() -> argparse.ArgumentParser:
         ("--scenarios", SCENARIOS, "scenarios to run"),
         ("--kinds", (), f"databases to run Restante on, out of {','.join(NAMES)}"),
         ("--peers", PEERS, "other queues to compare with"),
+        ("--consumers", utilization.CONSUMERS, "Restante's consumers in utilization"),
+        ("--shapes", (), f"slots x seconds in utilization, out of {','.join(utilization.SHAPES)}"),
     ):
         add(
             option,

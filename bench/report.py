@@ -158,6 +158,38 @@ def format_relays(results: Sequence[Result]) -> str:
     return _format_table(["Transport", "Events per second", "CPU µs per event"], rows)
 
 
+def format_utilization(results: Result) -> str:
+    """Format each system's utilization, with a column per shape. A failed trial has no figure."""
+    shapes = [f"{slots} slots, {seconds:g} s" for slots, seconds in results["shapes"]]
+    rows = [
+        [row["system"], *("-" if share is None else f"{share:.2f}" for share in row["utilization"])]
+        for row in results["rows"]
+    ]
+    return _join_blocks(_format_table(["System", *shapes], rows), _format_notes(results["notes"]))
+
+
+def format_callbacks(results: Sequence[Result]) -> str:
+    """Format the results of one or more callback scenarios, with a column per database."""
+    labels = {
+        "worker_wake_ms": "Time to wake a worker",
+        "callback_wake_ms": "Time to wake a callback",
+        "hanging_median_ms": "Time to wake a callback while {hanging} endpoints hang",
+        "hanging_max_ms": "Slowest event while {hanging} endpoints hang",
+        "empty_cpu_cores": "CPU, no callbacks",
+        "idle_cpu_cores": "CPU, {callbacks:,} idle callbacks",
+    }
+    kinds = dict.fromkeys((NAMES[result["kind"]] for result in results), "-")
+    rows: dict[str, dict[str, str]] = {}
+    for key, label in labels.items():
+        for result in results:
+            if key in result:
+                cell = format_ms(result[key]) if key.endswith("_ms") else f"{result[key]:.1%}"
+                rows.setdefault(label.format_map(result), dict(kinds))[NAMES[result["kind"]]] = cell
+    return _format_table(
+        ["Measurement", *kinds], [[label, *row.values()] for label, row in rows.items()]
+    )
+
+
 def format_returning(results: Result) -> str:
     """Format the times until a returning agent has its first and its last event."""
     return _format_systems(

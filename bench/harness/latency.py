@@ -26,10 +26,27 @@ Bursts = list[list[float]]
 """For each event of each burst, the seconds from the start of its publish to its handler."""
 
 
-def measure_latency(context: Context, queues: Mapping[str, WorkerQueue]) -> dict[str, Bursts]:
-    """Start a worker for each queue, and send them bursts of single events in turn."""
-    count = 1 + BURSTS_PER_ROUND * context.args.rounds  # The first burst is a warm-up.
-    logs = {system: HandlerLog(count * BURST) for system in queues}
+def measure_latency(
+    context: Context,
+    queues: Mapping[str, WorkerQueue],
+    *,
+    count: int | None = None,
+    size: int = BURST,
+    jitter_seconds: float = 0,
+) -> dict[str, Bursts]:
+    """Start a worker for each queue, and send them bursts of single events in turn.
+
+    Args:
+        context: The scenario's input.
+        queues: The queue of each system.
+        count: The number of bursts. The default depends on the number of rounds.
+        size: The number of events in a burst.
+        jitter_seconds: The longest random addition to the idle time. Without it, each burst would
+            reach a system that polls at the same point of its interval.
+
+    """
+    count = 1 + (count or BURSTS_PER_ROUND * context.args.rounds)  # The first burst is a warm-up.
+    logs = {system: HandlerLog(count * size) for system in queues}
 
     def send_bursts() -> dict[str, Bursts]:
         events, bursts = enumerate(generate_payloads(0)), defaultdict(list)
@@ -40,11 +57,12 @@ def measure_latency(context: Context, queues: Mapping[str, WorkerQueue]) -> dict
                 for system, queue in queues.items()
             }
             for _ in range(count):
-                burst = list(islice(events, BURST))
+                burst = list(islice(events, size))
                 for system, publisher in publishers.items():
                     time.sleep(max(0, idle_at[system] - time.monotonic()))
                     bursts[system].append([_time_event(publisher, logs[system], *e) for e in burst])
-                    idle_at[system] = time.monotonic() + IDLE_SECONDS
+                    pause = IDLE_SECONDS + random.uniform(0, jitter_seconds)
+                    idle_at[system] = time.monotonic() + pause
         return {system: own[1:] for system, own in bursts.items()}
 
     with ExitStack() as stack:

@@ -9,7 +9,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from tests.support.processes import die_with_parent
 
 IDLE_SECONDS = 2.0
 """After this time without events, Restante's worker has left its long poll and needs its stream."""
+GRACE_SECONDS = 10.0
 POLL_SECONDS = 0.005
 TIMEOUT_SECONDS = 60.0
 
@@ -43,10 +44,26 @@ class HandlerLog:
         if wrong := len(self._calls) - self._calls[:].count(1):
             raise RuntimeError(f"{wrong} events were not handled exactly once.")
 
+    def check_at_most_once(self) -> None:
+        if repeated := sum(calls > 1 for calls in self._calls[:]):
+            raise RuntimeError(f"{repeated} events were handled more than once.")
+
+
+def start_worker(
+    queue: WorkerQueue, log: HandlerLog, log_file: Path, grace_seconds: float = GRACE_SECONDS
+) -> AbstractContextManager[int]:
+    """Run the queue's worker with `start_process`."""
+    return start_process(lambda: queue.run_worker(log.record), log_file, grace_seconds)
+
 
 @contextmanager
-def start_worker(queue: WorkerQueue, log: HandlerLog, log_file: Path) -> Iterator[int]:
-    """Run the queue's worker in a forked process group, and yield its process id."""
+def start_process(
+    work: Callable[[], object], log_file: Path, grace_seconds: float = GRACE_SECONDS
+) -> Iterator[int]:
+    """Call a function in a forked process group, and yield its process id.
+
+    After the block, the process gets SIGTERM, and `grace_seconds` to exit before it is killed.
+    """
     tie_to_parent = die_with_parent()
 
     def main() -> None:
@@ -56,7 +73,7 @@ def start_worker(queue: WorkerQueue, log: HandlerLog, log_file: Path) -> Iterato
             os.dup2(output.fileno(), 1)
             os.dup2(output.fileno(), 2)
         gc.freeze()  # The benchmark's own objects must not slow down the worker's collections.
-        queue.run_worker(log.record)
+        work()
 
     process = multiprocessing.get_context("fork").Process(target=main)
     process.start()
@@ -66,7 +83,7 @@ def start_worker(queue: WorkerQueue, log: HandlerLog, log_file: Path) -> Iterato
         raise RuntimeError(f"{log_file.read_text()[-2000:]}\n{error}") from error
     finally:
         process.terminate()
-        process.join(10)
+        process.join(grace_seconds)
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.join()

@@ -7,13 +7,14 @@ import secrets
 import socket
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import wraps
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from bench.harness.clients import Publisher, generate_batches
 from bench.harness.load import run_in_process
+from bench.harness.workload import Workload
 from tests.support.processes import Process
 from tests.support.programs.unavailable import Unavailable
 from tests.support.waiting import wait_until
@@ -74,6 +75,8 @@ class Peer:
         libraries: Python distributions whose versions appear in the report.
         durable: Whether the server's settings put an event on disk before a publish returns.
         settings: The version and durability settings, as the server reports them.
+        messages_per_slot: The unacknowledged messages that a broker's remote worker may hold for
+            each handler. With 1, it does not prefetch.
 
     """
 
@@ -81,10 +84,20 @@ class Peer:
     libraries: tuple[str, ...] = ()
     durable = True
     settings = ""
+    messages_per_slot = 1
     process: Process
 
     def prepare_worker(self) -> WorkerQueue:
         """Create an empty queue for one worker."""
+        raise NotImplementedError
+
+    def prepare_remote_worker(
+        self, workload: Workload, folder: Path
+    ) -> AbstractContextManager[WorkerQueue]:
+        """Create an empty queue for a worker with slow handlers, behind a relay that adds delay.
+
+        The worker calls its `Handler` at the start of each event. The relay logs to `folder`.
+        """
         raise NotImplementedError
 
     def prepare_backlog(self, count: int) -> WorkerQueue:

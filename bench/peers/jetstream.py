@@ -6,9 +6,10 @@ import asyncio
 import json
 import os
 import urllib.request
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 
 import nats
 import orjson
@@ -17,6 +18,8 @@ from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, RetentionPolicy, StorageType
 
 from bench.harness.clients import new_key
+from bench.harness.network import start_relay
+from bench.harness.workload import Workload
 from bench.peers.base import (
     PASSWORD,
     PREFETCH,
@@ -45,18 +48,27 @@ class JetStream(Peer):
 
     def __init__(self, workspace: Workspace) -> None:
         port = free_port()
-        self.url = f"nats://{USER}:{PASSWORD}@127.0.0.1:{port}"
-        self._workspace, self._port = workspace, port
+        self.url = _build_url(port)
+        self._workspace, self._port, self._name = workspace, port, ""
         # By default, NATS confirms a publish up to two minutes before it syncs.
         self._start(sync_interval="always")
         asyncio.run(self._create_stream())
 
     def prepare_worker(self) -> WorkerQueue:
-        name = asyncio.run(self._reset())
-        connect = partial(JetStreamClient, self.url, name)
+        self._name = asyncio.run(self._reset())
+        connect = partial(JetStreamClient, self.url, self._name)
         return WorkerQueue(
             connect, lambda handle: connect().work(handle), lambda: asyncio.run(self._count())
         )
+
+    @contextmanager
+    def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
+        def run(handle: Handler) -> None:
+            client = JetStreamClient(_build_url(port), self._name)
+            client.work_concurrently(handle, workload, workload.slots * self.messages_per_slot)
+
+        with start_relay(self._port, folder) as port:
+            yield self.prepare_worker()._replace(run_worker=run)
 
     def prepare_backlog(self, count: int) -> WorkerQueue:
         """Fill the queue without a sync for each message, which would take minutes."""
@@ -190,8 +202,30 @@ class JetStreamClient:
                     pending = message.metadata.num_pending
 
     @blocking
+    async def work_concurrently(self, handle: Handler, workload: Workload, held: int) -> None:
+        """Hold up to `held` messages, and fetch another with each ack, forever."""
+        slots = asyncio.Semaphore(workload.slots)
+
+        async def pull() -> None:
+            # In nats-py, concurrent fetches need their own subscriptions.
+            consumer = await self.stream.pull_subscribe_bind(self.name, STREAM)
+            while True:
+                with suppress(TimeoutError):
+                    (message,) = await consumer.fetch(timeout=TIMEOUT_SECONDS)
+                    async with slots:
+                        handle(payload := orjson.loads(message.data))
+                        await asyncio.sleep(workload.durations[payload["id"]])
+                    await message.ack()
+
+        await asyncio.gather(*(pull() for _ in range(held)))
+
+    @blocking
     async def close(self) -> None:
         await self.connection.close()
+
+
+def _build_url(port: int) -> str:
+    return f"nats://{USER}:{PASSWORD}@127.0.0.1:{port}"
 
 
 async def _add_consumer(streams: JetStreamContext, name: str) -> None:

@@ -5,17 +5,22 @@ The client is py-amqp, because pika's blocking channel cannot wait for a batch o
 
 from __future__ import annotations
 
+import heapq
 import os
 import signal
 import threading
-from collections.abc import Sequence
-from contextlib import closing, suppress
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 import amqp
 import orjson
 
+from bench.harness.network import start_relay
+from bench.harness.workload import Workload
 from bench.peers.base import (
     PASSWORD,
     PREFETCH,
@@ -69,6 +74,15 @@ class RabbitMQ(Peer):
 
         return WorkerQueue(connect, lambda handle: connect().work(handle), count_unacked)
 
+    @contextmanager
+    def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
+        def run(handle: Handler) -> None:
+            client = RabbitMQClient(port, self._name)
+            client.work_concurrently(handle, workload, workload.slots * self.messages_per_slot)
+
+        with start_relay(self.port, folder) as port:
+            yield self.prepare_worker()._replace(run_worker=run)
+
     def _is_ready(self) -> bool:
         if not self.process.is_running():
             raise Unavailable(f"RabbitMQ exited during startup: {self.process.tail(4)}")
@@ -113,6 +127,26 @@ class RabbitMQClient:
             with suppress(TimeoutError):
                 self._connection.drain_events(STOP_CHECK_SECONDS)
         self.close()
+
+    def work_concurrently(self, handle: Handler, workload: Workload, held: int) -> None:
+        """Hold up to `held` messages, forever. Handlers are timers, as py-amqp is not thread-safe."""
+        waiting: deque[amqp.Message] = deque()
+        running: list[tuple[float, int]] = []  # A heap of end times and delivery tags.
+        consumer = self._connection.channel()
+        consumer.basic_qos(0, held, a_global=False)
+        consumer.basic_consume(self._name, callback=waiting.append)
+        while True:
+            while waiting and len(running) < workload.slots:
+                message = waiting.popleft()
+                handle(payload := orjson.loads(message.body))
+                ends_at = time.monotonic() + workload.durations[payload["id"]]
+                heapq.heappush(running, (ends_at, message.delivery_tag))
+            timeout = running[0][0] - time.monotonic() if running else None
+            if timeout is not None and timeout <= 0:
+                consumer.basic_ack(heapq.heappop(running)[1])
+            else:
+                with suppress(TimeoutError):
+                    self._connection.drain_events(timeout)
 
     def close(self) -> None:
         self._connection.close()

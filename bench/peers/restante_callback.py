@@ -1,24 +1,27 @@
-"""Restante with a callback in place of a worker: the Python SDK's receiver, on uvicorn with TLS."""
+"""Restante with a callback in place of a worker: the Python SDK's receiver, with TLS."""
 
 from __future__ import annotations
 
 import base64
 import secrets
-from contextlib import closing
+import signal
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from threading import Thread
 
-import trustme
+import orjson
 import uvicorn
-from sqlalchemy.orm import Session
 
-from bench.harness.clients import PROJECT, Agent, HTTPClient
+from bench.harness.clients import PROJECT, Agent, HTTPConnection, new_key
+from bench.harness.endpoints import TLSEndpoint
+from bench.harness.network import start_relay
 from bench.harness.servers import RestanteServer
 from bench.harness.workers import wait_until
-from bench.peers.base import Handler
+from bench.harness.workload import Workload
+from bench.peers.base import Handler, WorkerQueue
 from bench.peers.restante_http import RestantePeer, handle_with_result
-from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import add_grants
 from restante.accounts.services import create_service
 from restante.permissions.scopes import parse_scopes
@@ -26,38 +29,58 @@ from restante_agent.callbacks import Receiver
 from tests.support.ports import free_port
 
 SECRET = f"whsec_{base64.b64encode(secrets.token_bytes(32)).decode()}"
+CALLBACKS_PATH = "/api/v1/agents/me/callbacks"
 CALLBACK_SCOPES = tuple(f"agent:{PROJECT}:{action}" for action in ("read", "claim", "callback"))
 APPROVER_SCOPES = ("tenant:callbacks:write",)
 
 
-class TLSEndpoint:
-    """A port on loopback, its certificate, and the `settings` that let Restante call it."""
-
-    def __init__(self, folder: Path) -> None:
-        self.port, self.certificate = free_port(), folder / "endpoint.pem"
-        authority, authority_file = trustme.CA(), folder / "authority.pem"
-        authority.cert_pem.write_to_path(authority_file)
-        issued = authority.issue_cert("localhost")
-        issued.private_key_and_cert_chain_pem.write_to_path(self.certificate)
-        self.settings = {
-            "RESTANTE_EGRESS_ALLOW": f"localhost:{self.port}",
-            "RESTANTE_EGRESS_CA_FILE": str(authority_file),
-        }
-
-
 class CallbackPeer(RestantePeer):
-    """Delivers each agent's events to one callback with default settings."""
+    """Delivers each agent's events to one callback. An empty handler runs on uvicorn."""
 
     def __init__(self, app: RestanteServer, endpoint: TLSEndpoint) -> None:
         super().__init__(app)
-        self._endpoint = endpoint
+        self.endpoint = endpoint
+        name, scopes = f"approver-{new_key()}", list(APPROVER_SCOPES)
+        self._approver = app.database.run(
+            lambda session: create_service(session, app.tenant_id, name=name, scopes=scopes)
+        )
+
+    @contextmanager
+    def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
+        (agent,), port = self.app.create_agents(1), free_port()
+
+        def run_endpoint(handle: Handler) -> None:
+            receiver = create_receiver(partial(workload.run_handler, handle))
+            self.endpoint.start_server("127.0.0.1", port, receiver.respond)
+            self.approve(self.register(agent, max_in_flight=workload.slots))
+            signal.pause()
+
+        with start_relay(port, folder, port=self.endpoint.port):
+            try:
+                yield self._build_queue(agent)._replace(run_worker=run_endpoint)
+            finally:
+                self._delete_callbacks(agent)  # Otherwise the next trial gets this backlog too.
+
+    def register(self, agent: Agent, host: str = "localhost", **options: int) -> str:
+        """Register a callback and return its id. `options` are further fields of the request."""
+        grants = list(parse_scopes([f"agent:{PROJECT}:callback"]))
+        self.app.database.run(lambda session: add_grants(session, agent.raw_id, grants))
+        url = f"https://{host}:{self.endpoint.port}/"
+        body = {"url": url, "secret": SECRET, "mode": "deliver", **options}
+        token = self.app.fetch_token(agent.id, agent.client_secret, CALLBACK_SCOPES)
+        return str(orjson.loads(self._request("POST", CALLBACKS_PATH, token, body))["callback_id"])
+
+    def approve(self, *callback_ids: str) -> None:
+        approver, body = self._approver, {"reason": "It is the benchmark's receiver."}
+        token = self.app.fetch_token(approver.public_id, approver.client_secret, APPROVER_SCOPES)
+        for callback_id in callback_ids:
+            self._request("POST", f"/api/v1/admin/callbacks/{callback_id}/approve", token, body)
 
     def _run_worker(self, agent: Agent, handle: Handler) -> None:
-        receiver = Receiver(partial(handle_with_result, handle), secrets=[SECRET])
         config = uvicorn.Config(
-            receiver.asgi,
-            port=self._endpoint.port,
-            ssl_certfile=self._endpoint.certificate,
+            create_receiver(handle).asgi,
+            port=self.endpoint.port,
+            ssl_certfile=self.endpoint.certificate,
             lifespan="off",
             log_level="warning",
         )
@@ -65,30 +88,19 @@ class CallbackPeer(RestantePeer):
         thread = Thread(target=server.run, daemon=True)
         thread.start()
         wait_until(lambda: server.started, "the receiver to listen")
-        self._register_and_approve(agent)
+        self.approve(self.register(agent))
         thread.join()
 
-    def _register_and_approve(self, agent: Agent) -> None:
-        app = self.app
+    def _delete_callbacks(self, agent: Agent) -> None:
+        token = self.app.fetch_token(agent.id, agent.client_secret, CALLBACK_SCOPES)
+        for callback in orjson.loads(self._request("GET", CALLBACKS_PATH, token))["callbacks"]:
+            self._request("DELETE", f"{CALLBACKS_PATH}/{callback['callback_id']}", token)
 
-        def grant_access(session: Session) -> EnrolledClient:
-            add_grants(session, agent.raw_id, list(parse_scopes([f"agent:{PROJECT}:callback"])))
-            name = f"approver-{agent.raw_id.hex()}"
-            return create_service(session, app.tenant_id, name=name, scopes=list(APPROVER_SCOPES))
+    def _request(self, method: str, path: str, token: str, body: object = None) -> bytes:
+        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
+        with closing(HTTPConnection(self.app.port)) as connection:
+            return connection.fetch(method, path, orjson.dumps(body) if body else None, headers)
 
-        approver = app.database.run(grant_access)
-        with closing(HTTPClient(app.port, agent)) as client:
-            created = client.post(
-                "/api/v1/agents/me/callbacks",
-                {
-                    "url": f"https://localhost:{self._endpoint.port}/",
-                    "secret": SECRET,
-                    "mode": "deliver",
-                },
-                app.fetch_token(agent.id, agent.client_secret, CALLBACK_SCOPES),
-            )
-            client.post(
-                f"/api/v1/admin/callbacks/{created['callback_id']}/approve",
-                {"reason": "It is the benchmark's receiver."},
-                app.fetch_token(approver.public_id, approver.client_secret, APPROVER_SCOPES),
-            )
+
+def create_receiver(handle: Handler) -> Receiver:
+    return Receiver(partial(handle_with_result, handle), secrets=[SECRET])

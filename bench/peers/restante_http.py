@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 from sqlalchemy import func, select
@@ -19,7 +23,9 @@ from bench.harness.clients import (
     new_key,
 )
 from bench.harness.databases import NAMES, read_settings
+from bench.harness.network import start_relay
 from bench.harness.servers import RestanteServer
+from bench.harness.workload import Workload
 from bench.peers.base import Handler, Peer, WorkerQueue
 from bench.peers.restante_idle import IdleStreams
 from restante.inbox.events.publication import Publication
@@ -47,6 +53,13 @@ class RestantePeer(Peer):
 
     def prepare_worker(self) -> WorkerQueue:
         return self._build_queue(*self.app.create_agents(1))
+
+    @contextmanager
+    def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
+        (agent,) = self.app.create_agents(1)
+        with start_relay(self.app.port, folder) as port:
+            run = partial(self._run_remote_worker, agent, f"http://127.0.0.1:{port}", workload)
+            yield self._build_queue(agent)._replace(run_worker=run)
 
     def prepare_backlog(self, count: int) -> WorkerQueue:
         """Publish through the engine, with the clocks of its timestamps and ids a week behind."""
@@ -90,10 +103,20 @@ class RestantePeer(Peer):
         )
 
     def _run_worker(self, agent: Agent, handle: Handler) -> None:
+        self._run_agent(agent, self.app.served.url, handle)
+
+    def _run_remote_worker(
+        self, agent: Agent, url: str, workload: Workload, handle: Handler
+    ) -> None:
+        self._run_agent(
+            agent, url, partial(workload.run_handler, handle), concurrency=workload.slots
+        )
+
+    def _run_agent(self, agent: Agent, url: str, handle: Handler, **options: Any) -> None:
         state_dir = self.app.folder / agent.id
-        credentials = (self.app.served.url, agent.id, agent.client_secret)
-        client = restante_agent.Client(*credentials, state_dir=state_dir)
-        restante_agent.Agent(client, partial(handle_with_result, handle), state_dir=state_dir).run()
+        client = restante_agent.Client(url, agent.id, agent.client_secret, state_dir=state_dir)
+        handler = partial(handle_with_result, handle)
+        restante_agent.Agent(client, handler, state_dir=state_dir, **options).run()
 
 
 def handle_with_result(handle: Handler, delivery: restante_agent.Delivery) -> object:

@@ -14,11 +14,12 @@ from bench import report
 from bench.harness.clients import PROJECT, generate_payloads
 from bench.harness.comparison import summarize
 from bench.harness.databases import Backend
+from bench.harness.endpoints import TLSEndpoint
 from bench.harness.load import Phase, run_in_process
 from bench.harness.scenario import Context, Outcome, Result
 from bench.harness.servers import RestanteServer
 from bench.harness.system import CPUMeter
-from bench.peers.restante_callback import CallbackPeer, TLSEndpoint
+from bench.peers.restante_callback import CallbackPeer
 from bench.scenarios.worker import run_trial
 from restante_agent import Client
 from restante_agent.outbox import enqueue

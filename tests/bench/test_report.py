@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.report import RELEASE_RESULTS, build_files
+from bench.report import RELEASE_RESULTS, build_files, format_callbacks
 from bench.results import Results, load
 
 pytestmark = pytest.mark.quick
@@ -31,6 +31,18 @@ def test_results_of_different_runs_are_rejected(results: Results, condition: str
     results["idle"][condition] = "another"
     with pytest.raises(ValueError, match=f"idle and worker differ in their {condition}"):
         build_files(results)
+
+
+def test_callback_scenarios_share_one_table() -> None:
+    table = format_callbacks(
+        [
+            {"kind": "sqlite", "callback_wake_ms": 12},
+            {"kind": "mariadb", "callback_wake_ms": 34},
+            {"kind": "mariadb", "callbacks": 500, "idle_cpu_cores": 0.056},
+        ]
+    )
+    assert "| Time to wake a callback | 12.0 ms | 34.0 ms |" in table
+    assert "| CPU, 500 idle callbacks | - | 5.6% |" in table
 
 
 def test_missing_scenario_is_rejected(results: Results) -> None:
