@@ -286,7 +286,7 @@ class DeleteCallbackResponse(ResponseModel):
 @router.post(
     "/callbacks/<callback_id>/challenge",
     summary="Retry a callback's challenge",
-    description="Sends a new challenge, which the receiver must sign with the newest secret. If "
+    description="Sends a new challenge, which the receiver must sign with a valid secret. If "
     "it passes, a callback in the `challenge_failed` status moves to `pending_approval`. An "
     "active or suspended callback keeps its status.",
     response_examples={"challenged": CALLBACK_EXAMPLE},
@@ -349,7 +349,7 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
     "/callbacks/<callback_id>/secret",
     summary="Rotate a callback's secret",
     description="Replaces the secret. For the next 24 hours, deliveries are signed with both the "
-    "old and the new secret. Challenges use only the new secret. This endpoint does not accept "
+    "old and the new secret. Either one passes a challenge. This endpoint does not accept "
     "an `Idempotency-Key`, because the request contains a secret.",
     examples={"basic": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
     response_examples={

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hmac
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -37,13 +37,13 @@ class ChallengeFailure(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """A challenge to send. The receiver must respond using `secret`, the callback's newest one."""
+    """A challenge to send. The receiver may respond using any of `secrets`, newest first."""
 
     callback_id: bytes
     id: bytes
     url: str
     ends_at: datetime
-    secret: str = field(repr=False)
+    secrets: Sequence[str] = field(repr=False)
     token: str = field(repr=False)
     gateway_headers: Mapping[str, str] = field(repr=False)
 
@@ -63,13 +63,13 @@ def new_challenge(
     callback_id: bytes,
     *,
     url: str,
-    secret: str,
+    secrets: Sequence[str],
     now: datetime,
     headers: Mapping[str, str] | None = None,
 ) -> Challenge:
     """Create a challenge with a new random token."""
     return Challenge(
-        callback_id, new_id(), url, now + CHALLENGE_LIFETIME, secret, new_secret(), headers or {}
+        callback_id, new_id(), url, now + CHALLENGE_LIFETIME, secrets, new_secret(), headers or {}
     )
 
 
@@ -86,6 +86,7 @@ def check_response(challenge: Challenge, answer: EgressResponse) -> ChallengeFai
         return ChallengeFailure.BODY
     if not isinstance(document, dict) or not isinstance(received, str):
         return ChallengeFailure.BODY
-    expected = compute_challenge_response(challenge.secret, challenge.token)
-    same = hmac.compare_digest(received.encode("utf-8", "surrogatepass"), expected.encode())
+    given = received.encode("utf-8", "surrogatepass")
+    expected = (compute_challenge_response(secret, challenge.token) for secret in challenge.secrets)
+    same = any(hmac.compare_digest(given, response.encode()) for response in expected)
     return None if same else ChallengeFailure.SIGNATURE

@@ -1,6 +1,6 @@
 """Validate, store and rotate the secrets with which callbacks are signed.
 
-Secrets are stored encrypted. After a rotation, the previous secret also signs for 24 hours.
+Secrets are stored encrypted. After a rotation, the previous secret stays valid for 24 hours.
 """
 
 from __future__ import annotations
@@ -144,8 +144,6 @@ def rotate_secret(
     session: Session, admin: AdminCaller, public_id: str, secrets: CallbackSecrets
 ) -> tuple[str, datetime]:
     """Generate a new secret in the Standard Webhooks format, or raise NotFound.
-
-    From now on, the receiver must answer challenges with the new secret.
 
     Returns:
         The secret, which is shown only once, and the time until which the previous one also signs.

@@ -386,7 +386,7 @@ class Relay:
         challenge = new_challenge(
             hook.id,
             url=hook.url,
-            secret=delivery.signer.secrets[0],
+            secrets=delivery.signer.secrets,
             now=self._run_with_retry(lease, database_now),
             headers=delivery.gateway_headers,
         )

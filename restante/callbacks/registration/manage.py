@@ -240,8 +240,8 @@ def describe_url_error(error: CallbackRefused) -> str:
 def _start_challenge(session: Session, hook: Callback, secrets: CallbackSecrets) -> Challenge:
     """Count a new challenge against the host's limit, and make it the callback's only valid one."""
     now, headers = database_now(session), secrets.read_headers(hook)
-    newest = secrets.load_live(session, hook.id, now)[0]
-    challenge = new_challenge(hook.id, url=hook.url, secret=newest, now=now, headers=headers)
+    live = secrets.load_live(session, hook.id, now)
+    challenge = new_challenge(hook.id, url=hook.url, secrets=live, now=now, headers=headers)
     target = parse_url(hook.url)
     # The limit protects other people's hosts. Only a local demo's own receivers can use plain HTTP.
     if target.scheme == "https":

@@ -22,7 +22,7 @@ FAILURE_MESSAGES = {
     ChallengeFailure.BODY: "The callback endpoint returned an invalid challenge response. Return a "
     "JSON object of at most 4 KiB with a challenge_response string.",
     ChallengeFailure.SIGNATURE: "The callback endpoint returned the wrong challenge_response. "
-    "Check that it has the callback's newest secret, and returns the HMAC-SHA256 of the challenge "
+    "Check that it has the callback's secret, and returns the HMAC-SHA256 of the challenge "
     "in lowercase hex.",
 }
 NETWORK_MESSAGES = {

@@ -40,13 +40,18 @@ def test_changing_url_needs_a_new_challenge_but_max_in_flight_does_not(
     assert (every["projects"], every["status"]) == (None, "pending_approval")
 
 
-def test_challenge_uses_the_newest_secret(
-    fake_receiver: FakeReceiver, callback_agent: Caller
+def test_challenge_accepts_the_old_secret_during_the_overlap(
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     path = f"A/callbacks/{registered(callback_agent)}"
     changed = callback_agent.post(f"{path}/secret", {"secret": NEW_SECRET})
     assert changed.status_code == 200
     assert NEW_SECRET not in changed.text
+    for secret in (NEW_SECRET, SECRET):
+        fake_receiver.receiver.answering = right(secret)
+        assert callback_agent.post(f"{path}/challenge").status_code == 200
+    world.pass_time(24 * 3600 + 1)
+    callback_agent = world.narrowed(callback_agent, verbs("main", "callback"))
     assert callback_agent.post(f"{path}/challenge").json["reason"] == "signature"
     fake_receiver.receiver.answering = right(NEW_SECRET)
     assert callback_agent.post(f"{path}/challenge").json["status"] == "pending_approval"

@@ -23,7 +23,7 @@ NOW = datetime(2026, 1, 1, 12)
 
 
 def challenge(secret: str = SECRET) -> Challenge:
-    return new_challenge(bytes(16), url="https://hooks.example.com/", secret=secret, now=NOW)
+    return new_challenge(bytes(16), url="https://hooks.example.com/", secrets=[secret], now=NOW)
 
 
 def make_response(body: bytes, *, status: int = 200, truncated: bool = False) -> EgressResponse:

@@ -31,7 +31,7 @@ def build_signed_webhooks() -> dict[str, object]:
     """Return webhook deliveries and a challenge, signed by the server's own code."""
     key = OKPKey.generate_key("Ed25519")
     signer = WebhookKeys("kid-1", key, [NEW_SECRET, OLD_SECRET])
-    challenge = new_challenge(bytes(16), url=URL, secret=NEW_SECRET, now=NOW)
+    challenge = new_challenge(bytes(16), url=URL, secrets=[NEW_SECRET], now=NOW)
     deliveries: list[dict[str, Any]] = [
         {
             "url": url,

@@ -54,7 +54,7 @@ from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.quick
 
-CHALLENGE = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
+CHALLENGE = new_challenge(bytes(16), url=URL, secrets=[NEW], now=NOW)
 Run = Callable[..., Any]
 
 

@@ -40,7 +40,7 @@ def test_delivery_verifies_with_either_secret(url: str, secret: str) -> None:
 
 
 def test_challenge_is_answered_with_the_newest_secret() -> None:
-    challenge_request = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
+    challenge_request = new_challenge(bytes(16), url=URL, secrets=[NEW], now=NOW)
     answer = make_verifier(NEW, OLD).verify(
         "POST", URL, {"Content-Type": "x"}, challenge_request.body
     )
