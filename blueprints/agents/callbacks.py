@@ -137,7 +137,8 @@ def check_callback_url(
     "If the challenge passes, the callback waits for an administrator's approval. If it fails, "
     "the server saves the callback and returns 422 `challenge-failed`. Retry the challenge, or "
     "register again, which replaces a callback that never passed. "
-    "The server sends at most 10 challenges per hour to one host.",
+    "After a host has failed 10 challenges of unapproved callbacks within an hour, further ones "
+    "return 429.",
     examples={
         "basic": _CREATE_EXAMPLE,
         "all fields": {

@@ -1,9 +1,4 @@
-"""Build the challenges that verify a callback's receiver, and check the responses.
-
-One host is verified at most ten times in any hour, across all tenants and nodes. The relay also
-uses challenges to see whether an approved endpoint is up or has room for another request, and
-those do not count.
-"""
+"""Build the challenges that verify a callback's receiver, and check the responses."""
 
 from __future__ import annotations
 

@@ -271,7 +271,7 @@ class CallbackSecret(Model):
 
 
 class CallbackChallenge(Model):
-    """One challenge that was sent. The rate limit per host counts these rows."""
+    """A running or failed challenge of an unapproved callback, which its host's limit counts."""
 
     __tablename__ = "restante_callback_challenge"
 
@@ -279,6 +279,7 @@ class CallbackChallenge(Model):
     callback_id: Mapped[bytes] = mapped_column(Id)
     host_hash: Mapped[bytes] = mapped_column(Hash)
     sent_at: Mapped[datetime]
+    """When the challenge failed. While it runs, this is its deadline."""
 
     __table_args__ = (
         # Counts the recent challenges to a host.

@@ -46,7 +46,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Callback.due_at: case((Callback.failures > 0, delivery.MAX_BACKOFF.total_seconds()), else_=0),
     Callback.manual_limit_resets_at: HOUR.total_seconds(),
     Callback.retry_at: delivery.MAX_BACKOFF.total_seconds(),
-    CallbackChallenge.sent_at: 0,
+    CallbackChallenge.sent_at: 60,
     CallbackFailure.retry_at: delivery.MAX_BACKOFF.total_seconds(),
     CommitMark.marked_at: 0,
     DeviceAuthorization.polled_at: 0,

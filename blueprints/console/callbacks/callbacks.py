@@ -344,5 +344,5 @@ def _describe_failure(error: errors.RestanteError) -> str:
             )
         case errors.RateLimited():
             wait = duration(timedelta(seconds=error.retry_after_seconds))
-            return f"{error.detail.removesuffix(' Retry later.')} Nothing was sent. Try again in {wait}."
+            return f"{error.detail.partition(' Retry ')[0]} Nothing was sent. Try again in {wait}."
     return f"{error.detail} Nothing was changed."

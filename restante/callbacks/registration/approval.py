@@ -28,7 +28,6 @@ from restante.callbacks.callbacks import (
     status_after,
 )
 from restante.callbacks.challenge import Challenge, ChallengeFailure
-from restante.callbacks.registration.host_limit import HOST_LIMIT_WINDOW
 from restante.callbacks.suspension import suspend
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.models.callbacks import (
@@ -216,11 +215,12 @@ def apply_decision(
     now = database_now(session)
     if becomes_active:
         _check_no_overlap(session, hook)
-        hook.due_at, hook.challenge_due_at = now, _next_challenge_time(hook, transition, now)
+        hook.due_at = hook.challenge_due_at = now
         hook.challenge_failures, hook.challenge_failing_since = 0, None
         hook.reset_health()
     if transition is CallbackTransition.APPROVE:
         hook.approved_at = now
+        hook.challenge_due_at = (hook.challenged_at or now) + RECHALLENGE_INTERVAL
     hook.lease_generation += 1
     if transition is CallbackTransition.SUSPEND:
         suspend(session, hook, reason, now)
@@ -230,19 +230,6 @@ def apply_decision(
         session.flush()
     admin.record(session, ACTIONS[transition], hook.public_id, reason=reason.strip())
     return hook
-
-
-def _next_challenge_time(hook: Callback, transition: CallbackTransition, now: datetime) -> datetime:
-    """Return when to challenge a newly activated callback.
-
-    A resumed callback is challenged immediately, unless it passed a challenge within the last hour.
-    Otherwise repeated suspending and resuming would use up the host's hourly limit.
-    """
-    passed_at = hook.challenged_at or now
-    passed_recently = hook.challenge_reason is None and passed_at > now - HOST_LIMIT_WINDOW
-    if transition is CallbackTransition.RESUME and not passed_recently:
-        return now
-    return passed_at + RECHALLENGE_INTERVAL
 
 
 def _check_no_overlap(session: Session, hook: Callback) -> None:

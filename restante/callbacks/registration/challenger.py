@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
+from typing import TypeVar
 
 from sqlalchemy.orm import Session
 
@@ -25,13 +26,13 @@ from restante.callbacks.challenge import (
     check_response,
 )
 from restante.callbacks.delivery.messages import classify_status
-from restante.callbacks.registration import approval, manage, refusals
+from restante.callbacks.registration import approval, host_limit, manage, refusals
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, Purpose, check_url
 from restante.egress.url import parse_url
-from restante.errors import ChallengeFailed, IdempotencyInFlight
+from restante.errors import ChallengeFailed, IdempotencyInFlight, RateLimited
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
 from restante.models.callbacks import (
     AddressClass,
@@ -53,7 +54,11 @@ UNREACHABLE_SECONDS = 5.5
 """Every network failure is reported after this time, so that timing does not reveal its cause."""
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
+WAIT_SECONDS = 10
+"""How long a request waits for other challenges to end, first in its process and then at its host."""
+POLLS_PER_SECOND = 4
 
+T = TypeVar("T")
 Sleep = Callable[[float], None]
 
 
@@ -116,7 +121,7 @@ class Challenger:
             return pending
 
         with self.acquire_slot(agent.tenant_id, agent.id):
-            pending = self.database.run(begin)
+            pending = self._begin(begin)
             if isinstance(pending, Callback):
                 return pending, True
             return self.finish(agent.tenant_id, pending, audit=audit), False
@@ -124,7 +129,7 @@ class Challenger:
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
         with self.acquire_slot(agent.tenant_id, agent.id):
-            challenge = self.database.run(
+            challenge = self._begin(
                 lambda s: manage.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
                 )
@@ -142,7 +147,7 @@ class Challenger:
             )
 
         with self.acquire_slot(admin.tenant_id):
-            return self.finish(admin.tenant_id, self.database.run(begin), audit=admin.audit)
+            return self.finish(admin.tenant_id, self._begin(begin), audit=admin.audit)
 
     def change(
         self,
@@ -166,17 +171,36 @@ class Challenger:
             return pending or lock_callback(session, agent.tenant_id, hook.id)
 
         with self.acquire_slot(agent.tenant_id, agent.id):
-            pending = self.database.run(begin)
+            pending = self._begin(begin)
             if isinstance(pending, Callback):
                 return pending
             return self.finish(agent.tenant_id, pending, audit=audit)
 
-    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
-        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
+    def _begin(self, work: Callable[[Session], T]) -> T:
+        """Run the transaction that starts a challenge, and repeat it while the host is busy."""
+        for _ in range(WAIT_SECONDS * POLLS_PER_SECOND):
+            try:
+                return self.database.run(work)
+            except host_limit.HostBusy:
+                self.sleep(1 / POLLS_PER_SECOND)
+        raise RateLimited(
+            "The callback's host is still answering other challenges. Retry in a few seconds.",
+            retry_after_seconds=2,
+        )
+
+    def _send(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
+        """Send a challenge, and count its result even if the callback has changed since."""
         started = self.clock()
         result = self.post(tenant_id, challenge)
         if result.reason is ChallengeFailure.UNREACHABLE and result.detail is None:
             self.pad_failure_time(started)
+        has_passed = result.reason is None
+        self.database.run(lambda s: host_limit.count_result(s, challenge, has_passed=has_passed))
+        return result
+
+    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
+        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
+        result = self._send(tenant_id, challenge)
         hook = self.database.run(
             lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
         )
@@ -250,7 +274,7 @@ class Challenger:
     def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
         message = "Too many callback challenges and tests are in progress. Retry in a few seconds."
-        return self._slots.hold(Owner(tenant_id, member), timeout=0, message=message)
+        return self._slots.hold(Owner(tenant_id, member), timeout=WAIT_SECONDS, message=message)
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""

@@ -1,27 +1,37 @@
-"""Limit the challenges that one host gets, across all tenants and nodes."""
+"""Limit the failed challenges of unapproved callbacks per host, across all tenants and nodes.
+
+A running challenge counts until it passes, so that a burst cannot exceed the limit.
+"""
 
 from __future__ import annotations
 
 import hashlib
 from datetime import timedelta
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.callbacks.challenge import Challenge
+from restante.egress.url import parse_url
 from restante.errors import RateLimited
-from restante.models.callbacks import CallbackChallenge, CallbackHost
+from restante.models.callbacks import Callback, CallbackChallenge, CallbackHost
 from restante.storage.clock import database_now
 from restante.storage.transaction import retry_on_duplicate
 
-MAX_CHALLENGES_PER_HOST = 10
+MAX_FAILURES_PER_HOST = 10
 HOST_LIMIT_WINDOW = timedelta(hours=1)
 
 
-def count_challenge(
-    session: Session, host: str, *, callback_id: bytes, challenge_id: bytes
-) -> None:
-    """Count a challenge against the host's limit, or raise RateLimited."""
-    host_hash = hashlib.sha256(host.encode()).digest()
+class HostBusy(Exception):
+    """The host would reach its limit if all of its running challenges failed."""
+
+
+def count_challenge(session: Session, hook: Callback, challenge: Challenge) -> None:
+    """Count a challenge if its callback is not approved. Raises RateLimited or HostBusy."""
+    target = parse_url(challenge.url)
+    if hook.is_approved or target.scheme == "http":  # Only a demo's own receiver can use HTTP.
+        return
+    host_hash = hashlib.sha256(target.host.encode()).digest()
     is_host = CallbackHost.host_hash == host_hash
     lock = select(CallbackHost.host_hash).where(is_host).with_for_update()
     if session.scalar(lock) is None:
@@ -32,14 +42,24 @@ def count_challenge(
     sent_at = CallbackChallenge.sent_at
     sent = select(sent_at).where(CallbackChallenge.host_hash == host_hash)
     recent = sent.where(sent_at > now - HOST_LIMIT_WINDOW).order_by(sent_at.desc())
-    sent_times = session.scalars(recent.limit(MAX_CHALLENGES_PER_HOST)).all()
-    if len(sent_times) >= MAX_CHALLENGES_PER_HOST:
-        remaining = sent_times[-1] + HOST_LIMIT_WINDOW - now
+    times = session.scalars(recent.limit(MAX_FAILURES_PER_HOST)).all()
+    if len(times) >= MAX_FAILURES_PER_HOST:
+        if times[0] > now:
+            raise HostBusy
+        seconds = max(1, round((times[-1] + HOST_LIMIT_WINDOW - now).total_seconds()))
         raise RateLimited(
-            f"The callback's host has reached the limit of {MAX_CHALLENGES_PER_HOST} challenges "
-            "per hour. Retry later.",
-            retry_after_seconds=max(1, round(remaining.total_seconds())),
+            f"The host {target.host} has failed {MAX_FAILURES_PER_HOST} challenges within an "
+            "hour, which is the limit for unapproved callbacks. Check the endpoint's URL and "
+            f"secret. Retry in {seconds} seconds.",
+            retry_after_seconds=seconds,
         )
-    ids = {"challenge_id": challenge_id, "callback_id": callback_id, "host_hash": host_hash}
-    session.execute(insert(CallbackChallenge).values(**ids, sent_at=now))
+    ids = {"challenge_id": challenge.id, "callback_id": hook.id, "host_hash": host_hash}
+    session.execute(insert(CallbackChallenge).values(**ids, sent_at=challenge.ends_at))
     session.execute(update(CallbackHost).where(is_host).values(challenged_at=now))
+
+
+def count_result(session: Session, challenge: Challenge, *, has_passed: bool) -> None:
+    """Stop counting a challenge that has passed, or count it as failed from now on."""
+    fail = update(CallbackChallenge).values(sent_at=database_now(session))
+    statement = delete(CallbackChallenge) if has_passed else fail
+    session.execute(statement.where(CallbackChallenge.challenge_id == challenge.id))

@@ -26,7 +26,7 @@ from restante.callbacks.registration.refusals import explain_refused_url
 from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_secrets
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
-from restante.egress.url import Target, parse_url
+from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, NotFound
 from restante.ids import new_id
 from restante.models.callbacks import (
@@ -242,10 +242,7 @@ def _start_challenge(session: Session, hook: Callback, secrets: CallbackSecrets)
     now, headers = database_now(session), secrets.read_headers(hook)
     live = secrets.load_live(session, hook.id, now)
     challenge = new_challenge(hook.id, url=hook.url, secrets=live, now=now, headers=headers)
-    target = parse_url(hook.url)
-    # The limit protects other people's hosts. Only a local demo's own receivers can use plain HTTP.
-    if target.scheme == "https":
-        count_challenge(session, target.host, callback_id=hook.id, challenge_id=challenge.id)
+    count_challenge(session, hook, challenge)
     hook.challenge_id, hook.challenge_ends_at = challenge.id, challenge.ends_at
     session.flush()
     return challenge

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import threading
+import time
+from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -17,12 +20,13 @@ from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.registration import manage
 from restante.callbacks.registration.manage import CallbackConfig, check_callback_url
 from restante.egress.policy import Policy
-from restante.errors import CallbackConflict, RateLimited
+from restante.errors import CallbackConflict, ChallengeFailed, RateLimited
 from restante.models.callbacks import CallbackMode
+from restante.permissions.principal import Principal
 from restante.storage.lookups import lock_principal
-from tests.blueprints.support.callbacks import SECRET, URL
+from tests.blueprints.support.callbacks import SECRET, URL, right
 from tests.databases.races.players import Player, stop_after
-from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import make_tenant
 
@@ -46,25 +50,28 @@ def together(*works: Callable[[], Any]) -> list[Any]:
     return outcomes
 
 
+def register_together(hooks: Hooks, agents: list[Principal]) -> list[Any]:
+    config = CallbackConfig(check_callback_url(URL, Policy()), CallbackMode.NOTIFY, None, 1)
+    hooks.challenger.sleep = time.sleep
+    register = partial(hooks.challenger.register, config=config, secret=SECRET, audit=IN_PROCESS)
+    return together(*(partial(register, agent) for agent in agents))
+
+
 @pytest.mark.servers_only
-def test_concurrent_registrations_respect_the_challenge_limit(database: TestDatabase) -> None:
+def test_burst_sends_ten_challenges_to_a_failing_host(database: TestDatabase) -> None:
     hooks, tenant = Hooks(database), make_tenant(database)
-    wanted = CallbackConfig(
-        check_callback_url("https://hooks.example.com/", Policy()), CallbackMode.NOTIFY, None, 1
-    )
-
-    def register(inbox: Any) -> Callable[[], Any]:
-        return lambda: hooks.challenger.register(
-            inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS
-        )
-
-    for _ in range(8):
-        register(tenant.agent(verbs=VERBS))()
-    outcomes = together(*(register(tenant.agent(verbs=VERBS)) for _ in range(5)))
-    refused = [outcome for outcome in outcomes if isinstance(outcome, Exception)]
-    assert len(refused) == 3
-    assert all(isinstance(error, RateLimited) for error in refused)
+    answer_with(hooks, 404)
+    outcomes = register_together(hooks, [tenant.agent(verbs=VERBS).agent for _ in range(20)])
+    assert Counter(map(type, outcomes)) == {ChallengeFailed: 10, RateLimited: 10}
     assert len(hooks.receiver.requests) == 10
+
+
+@pytest.mark.servers_only
+def test_burst_registers_every_agent_of_a_healthy_host(database: TestDatabase) -> None:
+    hooks, tenant = Hooks(database), make_tenant(database)
+    hooks.receiver.answering = right()
+    outcomes = register_together(hooks, [tenant.agent(verbs=VERBS).agent for _ in range(100)])
+    assert [outcome for outcome in outcomes if isinstance(outcome, Exception)] == []
 
 
 @pytest.mark.servers_only

@@ -7,13 +7,12 @@ from typing import Any
 import orjson
 import pytest
 
-from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import sending
 from restante.callbacks.delivery.messages import prepare_batch
 from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
-from restante.errors import ChallengeFailed, Overloaded
+from restante.errors import Overloaded
 from tests.blueprints.support.callbacks import right
 from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with
 from tests.support.databases.per_worker import TestDatabase
@@ -77,9 +76,7 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: A
     assert hooks.now(callback).status == "suspended"
 
 
-def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
-    hooks: Hooks, inbox: AgentInbox
-) -> None:
+def test_every_resume_is_followed_by_a_challenge(hooks: Hooks, inbox: AgentInbox) -> None:
     callback, relay = hooks.active(inbox), hooks.relay()
     hooks.receiver.answering = right()
 
@@ -88,13 +85,7 @@ def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
         hooks.decide(callback, CallbackTransition.RESUME)
         return relay.challenge_due(limit=5)
 
-    assert [resume() for _ in range(3)] == [0, 0, 0]
-    pass_time(hooks.database, 61 * 60)
-    assert [resume(), resume()] == [1, 0]
-    answer_with(hooks, 500)
-    with pytest.raises(ChallengeFailed):
-        hooks.challenger.rechallenge(inbox.agent, callback.id, audit=IN_PROCESS)
-    assert [resume(), resume()] == [1, 1]
+    assert [resume() for _ in range(12)] == [1] * 12
 
 
 def test_unexpected_call_error_counts_only_against_the_callback(
@@ -145,7 +136,10 @@ def test_challenge_error_does_not_block_other_callbacks(
     assert len({hooks.row(callback).challenge_due_at for callback in ones}) == 2
 
 
-def test_one_tenant_cannot_take_every_challenge_slot(hooks: Hooks, inbox: AgentInbox) -> None:
+def test_one_tenant_cannot_take_every_challenge_slot(
+    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante.callbacks.registration.challenger.WAIT_SECONDS", 1)
     other, noisy = make_tenant(inbox.database).agent(verbs=VERBS), [inbox]
 
     def register_another() -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import trustme
-from sqlalchemy import delete, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import IN_PROCESS
@@ -24,7 +24,7 @@ from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.registration import manage
 from restante.egress.policy import Policy, parse_allowlist
 from restante.ids import Prefix, encode_id
-from restante.models.callbacks import Callback, CallbackChallenge
+from restante.models.callbacks import Callback
 from restante.models.inbox import InboxEvent
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
@@ -128,7 +128,6 @@ class Webhooks:
         """Give an agent an approved webhook with a new URL."""
         with self._connect() as hooks:
             run = hooks.database.run
-            run(lambda s: s.execute(delete(CallbackChallenge)))  # These rows limit the rate.
             agent = run(lambda s: load_active_agents(s, [agent_id]))[agent_id]
             url = f"https://{HOST}:{self.receiver.port}/{next(self._paths)}"
             self.active[agent_id] = hooks.active(agent, url=url)

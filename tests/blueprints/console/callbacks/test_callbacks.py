@@ -202,8 +202,10 @@ def test_challenge_is_resent_outside_a_transaction(webhook: CallbackSetup) -> No
 
 def test_challenges_are_rate_limited_per_host(webhook: CallbackSetup) -> None:
     callback_id = registered(webhook.agent)
-    answers = [webhook.does(callback_id, "challenge").status_code for _ in range(10)]
-    assert answers == [303] * 9 + [409]
+    webhook.respond_with(404)
+    for _ in range(11):
+        webhook.does(callback_id, "challenge")
+    assert len(webhook.outside.receiver.requests) == 1 + 10
     assert "Nothing was sent." in webhook.admin.page.text
 
 
