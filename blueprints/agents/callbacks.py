@@ -136,7 +136,11 @@ def check_callback_url(
     "HMAC-SHA256(secret, challenge) in lowercase hex.\n\n"
     "If the challenge passes, the callback waits for an administrator's approval. If it fails, "
     "the server saves the callback and returns 422 `challenge-failed`. Retry the challenge, or "
-    "register again, which replaces a callback that never passed. "
+    "register again. A new URL replaces the callbacks that never passed.\n\n"
+    "Registering the same URL again updates its callback and keeps the ID. Only a new `mode` or "
+    "other `projects` need approval again. A new `secret` starts a rotation. Omitted limits and "
+    "headers keep their values. If the challenge fails, a callback that has passed before is "
+    "unchanged. A registration never ends a suspension or a rejection.\n\n"
     "After a host has failed 10 challenges of unapproved callbacks within an hour, further ones "
     "return 429.",
     examples={
@@ -163,8 +167,8 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
         _check_url_and_audit(call, body.url),
         CallbackMode(body.mode),
         projects,
-        body.max_in_flight or manage.DEFAULT_IN_FLIGHT,
-        body.timeout_seconds or manage.DEFAULT_TIMEOUT_SECONDS,
+        body.max_in_flight,
+        body.timeout_seconds,
         body.headers,
     )
     header_value = idempotency_key(call.http_request)
@@ -335,8 +339,8 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
             target or manage.check_callback_url(current.url, policy),
             current.mode if body.mode is None else CallbackMode(body.mode),
             projects if "projects" in body.model_fields_set else current.projects,
-            current.max_in_flight if body.max_in_flight is None else body.max_in_flight,
-            body.timeout_seconds or current.timeout_seconds,
+            body.max_in_flight,
+            body.timeout_seconds,
             body.headers,
         )
 

@@ -194,8 +194,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "that is not allowed. `status` means that the response status was not 200. `body` means "
         "that the response was too long, or was not a JSON object with `challenge_response`. "
         "`signature` means that `challenge_response` was not the HMAC of the challenge with the "
-        "secret. The callback is saved, but it receives no deliveries. `callback_id` is its ID.",
-        "Fix the endpoint, then retry the challenge with `POST "
+        "secret. `callback_id` is the callback's ID. A new callback is saved, but receives no "
+        "deliveries. A failed registration does not change a callback that has passed before.",
+        "Fix the endpoint, then register again or retry the challenge with `POST "
         "/api/v1/agents/{agent_id}/callbacks/{callback_id}/challenge`.",
         {"reason": "signature", "callback_id": "cb_0198c5a1f3f67d4082a4b6c8dae1f359"},
     ),

@@ -92,7 +92,7 @@ _REMEDIES: Mapping[CallbackStatus, str] = {
     CallbackStatus.SUSPENDED: "Resume or reject the callback.",
     CallbackStatus.REJECTED: (
         "To request approval again, the agent can change the callback's url, mode or projects, or "
-        "register a new callback."
+        "delete it and register a new callback."
     ),
     CallbackStatus.REMOVED: "The agent can register a new callback.",
 }

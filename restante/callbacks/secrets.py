@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.callbacks.callbacks import lock_callback
-from restante.crypto import Encryptor
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id, parse_id
 from restante.models.callbacks import Callback, CallbackSecret
@@ -67,6 +67,11 @@ def compute_challenge_response(secret: str, challenge: str) -> str:
     return hmac.new(decode_key(secret), challenge.encode(), sha256).hexdigest()
 
 
+def contains_secret(secrets: Sequence[str], secret: str) -> bool:
+    """Return whether `secret` is one of `secrets`, comparing in constant time."""
+    return any(hmac.compare_digest(secret.encode(), other.encode()) for other in secrets)
+
+
 def _invalid_secret(detail: str) -> ValidationFailed:
     return ValidationFailed.at("/secret", detail)
 
@@ -84,6 +89,11 @@ class CallbackSecrets:
 
     def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
         """Store a new secret. The previous one signs for another day, and older ones are deleted."""
+        live = self.load_readable(session, callback_id, now)
+        if contains_secret(live[:1], secret):
+            return  # A repeated rotation must not end the overlap.
+        if not live:
+            delete_secrets(session, callback_id)
         secret_id = new_id()
         of_callback = CallbackSecret.callback_id == callback_id
         session.execute(
@@ -113,6 +123,13 @@ class CallbackSecrets:
         )
         decrypt = self._encryptor.decrypt
         return [decrypt(encrypted, encryption_context(id_)).decode() for id_, encrypted in rows]
+
+    def load_readable(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
+        """Return the live secrets, or none if decryption fails, so that a new one can replace them."""
+        try:
+            return self.load_live(session, callback_id, now)
+        except DecryptionFailed:
+            return []
 
     def set_headers(self, hook: Callback, headers: Mapping[str, str]) -> None:
         """Replace the gateway headers of a new or locked callback."""

@@ -76,9 +76,7 @@ def test_first_callback_takes_three_commands_and_one_click(tmp_path: Path) -> No
             assert "Publish an event" in browser.get(f"{checkout.url}/callbacks").text
             run(checkout, PUBLISH)
             wait_until(lambda: re.search(pattern(RECEIVED), receiver.tail()), "the event")
-            assert "already active" in run(checkout, register)
-            repeated = run(checkout, register)
-            assert (repeated.count("already active"), repeated.count("It replaces")) == (1, 1)
+            assert "Its status is active." in run(checkout, register)
         finally:
             receiver.kill_group()
 

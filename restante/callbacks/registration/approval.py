@@ -47,6 +47,10 @@ CHALLENGE_RETRY_DELAY = timedelta(minutes=15)
 """How long after a failed challenge an active callback is challenged again."""
 MAX_CHALLENGE_FAILURES = 3
 CHALLENGE_FAILURE_WINDOW = timedelta(hours=1)
+CHANGED_MESSAGE = (
+    "While this challenge was running, another request changed the callback or started a new "
+    "challenge. Fetch the callback to see its current status."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,12 +90,9 @@ def record_challenge(
     """
     hook = lock_callback(session, tenant_id, challenge.callback_id)
     if hook.challenge_id != challenge.id:
-        raise CallbackConflict(
-            "While this challenge was running, another request changed the callback or started a "
-            "new challenge. Fetch the callback to see its current status."
-        )
+        raise CallbackConflict(CHANGED_MESSAGE)
     now = database_now(session)
-    reason = result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
+    reason = find_failure(challenge, result, now)
     suspension = None
     if reason is None:
         _apply_pass(hook, result.endpoint, now)
@@ -101,16 +102,32 @@ def record_challenge(
     hook.challenge_detail = result.detail
     hook.challenge_cause = result.cause if hook.is_approved else None
     session.flush()
-    outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
-    action, target = Action.CALLBACK_CHALLENGE, hook.public_id
-    record(session, tenant_id, audit, action, target, reason=reason, outcome=outcome)
-    if result.note is not None:
-        # These details would let a tenant scan the network, so only the platform's log has them.
-        record(session, None, audit, action, target, reason=result.note, outcome=outcome)
+    audit_challenge(session, hook, reason, result.note, audit=audit)
     if suspension is not None:
         suspend(session, hook, suspension, now)
-        record(session, tenant_id, audit, Action.CALLBACK_SUSPEND, target, reason=suspension)
+        record(
+            session, tenant_id, audit, Action.CALLBACK_SUSPEND, hook.public_id, reason=suspension
+        )
     return hook
+
+
+def find_failure(
+    challenge: Challenge, result: ChallengeResult, now: datetime
+) -> ChallengeFailure | None:
+    """Return why a challenge failed, or None. A late result counts as no response."""
+    return result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
+
+
+def audit_challenge(
+    session: Session, hook: Callback, reason: str | None, note: str | None, *, audit: AuditContext
+) -> None:
+    """Add a challenge's result to the audit log."""
+    outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
+    action, target = Action.CALLBACK_CHALLENGE, hook.public_id
+    record(session, hook.tenant_id, audit, action, target, reason=reason, outcome=outcome)
+    if note is not None:
+        # These details would let a tenant scan the network, so only the platform's log has them.
+        record(session, None, audit, action, target, reason=note, outcome=outcome)
 
 
 def _apply_pass(hook: Callback, endpoint: VerifiedEndpoint | None, now: datetime) -> None:

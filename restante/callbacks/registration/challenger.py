@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
 from typing import TypeVar
 
 from sqlalchemy.orm import Session
@@ -37,7 +38,6 @@ from restante.inbox.publishing.idempotency import replay_or_reserve, store_resul
 from restante.models.callbacks import (
     AddressClass,
     Callback,
-    CallbackStatus,
     DeliveryOutcome,
     NetworkCause,
     VerifiedEndpoint,
@@ -55,8 +55,9 @@ UNREACHABLE_SECONDS = 5.5
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
 WAIT_SECONDS = 10
-"""How long a request waits for other challenges to end, first in its process and then at its host."""
+"""How long a registration waits for the other challenges of its process, and then of its host."""
 POLLS_PER_SECOND = 4
+_REGISTER_AGAIN = "register the callback again"
 
 T = TypeVar("T")
 Sleep = Callable[[float], None]
@@ -98,33 +99,46 @@ class Challenger:
         audit: AuditContext,
         key: RegistrationKey | None = None,
     ) -> tuple[Callback, bool]:
-        """Register a callback and challenge it.
+        """Challenge a URL, and create or update the agent's callback for it.
 
         Returns:
-            The callback, and whether an earlier request with the same idempotency key created it.
+            The callback, and whether this replays a request with the same idempotency key.
 
         Raises:
-            ChallengeFailed: The challenge failed. The callback exists and can be challenged again.
+            ChallengeFailed: The challenge failed. See `manage.finish_registration`.
             CallbackConflict, RateLimited, ValidationFailed: See `manage.register`.
         """
 
-        def begin(session: Session) -> Challenge | Callback:
-            if key is not None:
-                stored_id = replay_or_reserve(session, agent, key.key, key.request_hash)
-                if stored_id is not None:
-                    return _replay_registration(session, agent, stored_id)
+        def begin(session: Session) -> manage.Registration | Callback:
+            if key and (stored := replay_or_reserve(session, agent, key.key, key.request_hash)):
+                return _replay_registration(session, agent, *stored.split())
             pending = manage.register(
                 session, agent, self.secrets, config, secret=secret, audit=audit
             )
-            if key is not None:
-                store_result(session, agent, key.key, pending.callback_id.hex())
+            deadline = pending.challenge.ends_at.isoformat()
+            store(session, pending.challenge.callback_id, ChallengeFailure.UNREACHABLE, deadline)
             return pending
 
-        with self.acquire_slot(agent.tenant_id, agent.id):
+        def end(session: Session, pending: manage.Registration) -> tuple[Callback, str | None]:
+            hook, reason = manage.finish_registration(
+                session, agent, self.secrets, pending, result, audit=audit
+            )
+            store(session, hook.id, reason or "")
+            return hook, reason
+
+        def store(session: Session, callback_id: bytes, reason: str, deadline: str = "") -> None:
+            if key is not None:
+                store_result(session, agent, key.key, f"{callback_id.hex()} {reason} {deadline}")
+
+        with self.acquire_slot(agent.tenant_id, agent.id, wait=WAIT_SECONDS):
             pending = self._begin(begin)
             if isinstance(pending, Callback):
                 return pending, True
-            return self.finish(agent.tenant_id, pending, audit=audit), False
+            result = self._send(agent.tenant_id, pending.challenge)
+            hook, reason = self.database.run(lambda s: end(s, pending))
+        if reason is not None:
+            raise _challenge_error(hook, reason, result.detail, _REGISTER_AGAIN)
+        return hook, False
 
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
@@ -205,7 +219,9 @@ class Challenger:
             lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
         )
         if hook.challenge_reason is not None:
-            raise _challenge_error(hook)
+            raise _challenge_error(
+                hook, hook.challenge_reason, result.detail, "retry the challenge"
+            )
         return hook
 
     def post(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
@@ -271,10 +287,12 @@ class Challenger:
             reason = ChallengeFailure.UNREACHABLE
             raise ChallengeFailed(refusals.FAILURE_MESSAGES[reason], reason=reason.value) from None
 
-    def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
+    def acquire_slot(
+        self, tenant_id: bytes, member: bytes = b"", *, wait: float = 0
+    ) -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
         message = "Too many callback challenges and tests are in progress. Retry in a few seconds."
-        return self._slots.hold(Owner(tenant_id, member), timeout=WAIT_SECONDS, message=message)
+        return self._slots.hold(Owner(tenant_id, member), timeout=wait, message=message)
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""
@@ -312,23 +330,18 @@ def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> Ver
     )
 
 
-def _replay_registration(session: Session, agent: Principal, stored_id: str) -> Callback:
-    """Return the callback that an earlier request with the same idempotency key created."""
+def _replay_registration(
+    session: Session, agent: Principal, stored_id: str, reason: str = "", deadline: str = ""
+) -> Callback:
+    """Repeat the result of a registration. It has a `deadline` until its challenge has ended."""
     hook = lock_callback(session, agent.tenant_id, bytes.fromhex(stored_id), agent_id=agent.id)
-    if hook.status is not CallbackStatus.CHALLENGE_FAILED:
-        return hook
-    ends_at = hook.challenge_ends_at
-    if ends_at is not None and database_now(session) < ends_at:
+    if deadline and database_now(session) < datetime.fromisoformat(deadline):
         raise IdempotencyInFlight
-    raise _challenge_error(hook)
+    if reason:
+        raise _challenge_error(hook, reason, None, f"{_REGISTER_AGAIN} with a new Idempotency-Key")
+    return hook
 
 
-def _challenge_error(hook: Callback) -> ChallengeFailed:
-    reason = hook.challenge_reason or ChallengeFailure.UNREACHABLE.value
-    message = hook.challenge_detail or refusals.FAILURE_MESSAGES[ChallengeFailure(reason)]
-    next_step = "retry the challenge" if hook.has_ever_passed else "register the callback again"
-    return ChallengeFailed(
-        f"{message} Then {next_step}.",
-        reason=reason,
-        callback_id=hook.public_id,
-    )
+def _challenge_error(hook: Callback, reason: str, detail: str | None, step: str) -> ChallengeFailed:
+    message = detail or refusals.FAILURE_MESSAGES[ChallengeFailure(reason)]
+    return ChallengeFailed(f"{message} Then {step}.", reason=reason, callback_id=hook.public_id)

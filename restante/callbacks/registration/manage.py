@@ -21,9 +21,15 @@ from restante.callbacks import callbacks
 from restante.callbacks.callbacks import status_after
 from restante.callbacks.challenge import Challenge, new_challenge
 from restante.callbacks.headers import check_headers
+from restante.callbacks.registration import approval
 from restante.callbacks.registration.host_limit import count_challenge
 from restante.callbacks.registration.refusals import explain_refused_url
-from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_secrets
+from restante.callbacks.secrets import (
+    CallbackSecrets,
+    check_secret,
+    contains_secret,
+    delete_secrets,
+)
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target
@@ -55,15 +61,31 @@ class CallbackConfig:
 
     Attributes:
         projects: None means all projects in which the agent has a `callback` grant.
+        max_in_flight, timeout_seconds: None keeps the current value, or else the default.
         headers: None keeps the current headers, unless the URL changes.
     """
 
     target: Target
     mode: CallbackMode
     projects: tuple[str, ...] | None
-    max_in_flight: int
-    timeout_seconds: int = DEFAULT_TIMEOUT_SECONDS
+    max_in_flight: int | None
+    timeout_seconds: int | None = None
     headers: Mapping[str, str] | None = field(default=None, repr=False)
+
+    def matches(self, hook: Callback) -> bool:
+        """Return whether a callback has the same URL, mode and projects, which need approval."""
+        has_same_projects = set(hook.projects or ()) == set(self.projects or ())
+        return has_same_projects and (hook.url, hook.mode) == (self.target.url, self.mode)
+
+
+@dataclass(frozen=True, slots=True)
+class Registration:
+    """A registration whose challenge is running. `previous` describes the callback at its start."""
+
+    challenge: Challenge
+    config: CallbackConfig
+    previous: CallbackConfig
+    secret: str = field(repr=False)
 
 
 def check_callback_url(url: str, policy: Policy) -> Target:
@@ -82,18 +104,106 @@ def register(
     *,
     secret: str,
     audit: AuditContext,
-) -> Challenge:
-    """Create a callback and return its first challenge.
-
-    It replaces the agent's registrations that have never passed a challenge.
+) -> Registration:
+    """Find or create the agent's callback for a URL. An existing one is not changed yet.
 
     Raises:
-        CallbackConflict: The agent already has `MAX_CALLBACKS` callbacks.
-        RateLimited: The host has reached its limit of challenges.
+        CallbackConflict: The agent has `MAX_CALLBACKS` other callbacks, or the registration would
+            end a suspension or a rejection.
+        RateLimited, HostBusy: See `count_challenge`.
         ValidationFailed: The secret or a header is invalid.
     """
     check_secret(secret)
+    check_headers(config.headers or {})
     lock_tenant_row(session, agent.tenant_id)  # The insert locks it anyway, and it must come first.
+    if (hook := _lock_by_url(session, agent, config)) is None:
+        hook = _create(session, agent, secrets, config, secret=secret, audit=audit)
+        return Registration(_start_challenge(session, hook, secrets), config, config, secret)
+    _check_not_stopped(hook, config)
+    now = database_now(session)
+    live = secrets.load_readable(session, hook.id, now)
+    accepted = live if contains_secret(live, secret) else [secret]
+    headers = secrets.read_headers(hook) if config.headers is None else config.headers
+    challenge = new_challenge(hook.id, url=hook.url, secrets=accepted, now=now, headers=headers)
+    count_challenge(session, hook, challenge)
+    if not hook.has_ever_passed:
+        hook.challenge_ends_at = challenge.ends_at  # `_remove_unverified` must leave it alone.
+        session.flush()
+    previous = CallbackConfig(config.target, hook.mode, hook.projects, None)
+    return Registration(challenge, config, previous, secret)
+
+
+def finish_registration(
+    session: Session,
+    agent: Principal,
+    secrets: CallbackSecrets,
+    pending: Registration,
+    result: approval.ChallengeResult,
+    *,
+    audit: AuditContext,
+) -> tuple[Callback, str | None]:
+    """Apply a registration, and return the callback and the reason why its challenge failed, if any.
+
+    A failure does not change a callback that has ever passed. Raises NotFound or CallbackConflict.
+    """
+    challenge, config = pending.challenge, pending.config
+    hook = callbacks.lock_callback(session, agent.tenant_id, challenge.callback_id)
+    if not (config.matches(hook) or pending.previous.matches(hook)):
+        raise CallbackConflict(approval.CHANGED_MESSAGE)
+    _check_not_stopped(hook, config)
+    now = database_now(session)
+    reason = approval.find_failure(challenge, result, now)
+    if reason is not None and hook.has_ever_passed:
+        approval.audit_challenge(session, hook, reason, result.note, audit=audit)
+        return hook, reason.value
+    if hook.challenge_id != challenge.id:  # Otherwise this registration has just created it.
+        hook.challenge_id = challenge.id
+        session.flush()
+        _update(session, hook, secrets, config, audit=audit)
+        if not contains_secret(secrets.load_readable(session, hook.id, now), pending.secret):
+            if not hook.has_ever_passed:
+                delete_secrets(session, hook.id)
+            change_secret(session, agent, hook.id, secrets, secret=pending.secret, audit=audit)
+    hook = approval.record_challenge(session, agent.tenant_id, challenge, result, audit=audit)
+    return hook, hook.challenge_reason
+
+
+def _lock_by_url(session: Session, agent: Principal, config: CallbackConfig) -> Callback | None:
+    """Lock the agent's callback for a URL. Of several, prefer an unchanged and then an active one."""
+
+    def rank(hook: Callback) -> tuple[bool, bool, bool, bytes]:
+        return config.matches(hook), hook.status is CallbackStatus.ACTIVE, hook.is_approved, hook.id
+
+    query = select(Callback).filter_by(agent_id=agent.id, url=config.target.url, removed_at=None)
+    for hook in sorted(session.scalars(query), key=rank, reverse=True):
+        with suppress(NotFound):  # The agent has just removed it.
+            locked = callbacks.lock_callback(session, agent.tenant_id, hook.id)
+            if locked.url == config.target.url:
+                return locked
+    return None
+
+
+def _check_not_stopped(hook: Callback, config: CallbackConfig) -> None:
+    ends_suspension = hook.status is CallbackStatus.SUSPENDED and not config.matches(hook)
+    if ends_suspension or hook.status is CallbackStatus.REJECTED:
+        raise CallbackConflict(
+            f"The callback {hook.public_id} for this URL is {hook.status}. To request a new "
+            "approval, delete it and register again.",
+            callback_id=hook.public_id,
+            callback_status=hook.status,
+        )
+
+
+def _create(
+    session: Session,
+    agent: Principal,
+    secrets: CallbackSecrets,
+    config: CallbackConfig,
+    *,
+    secret: str,
+    audit: AuditContext,
+) -> Callback:
+    """Create a callback. It replaces the agent's callbacks that have never passed a challenge."""
     now = database_now(session)
     replaced = _remove_unverified(session, agent, now)
     own = select(Callback.callback_id).where(Callback.agent_id == agent.id)
@@ -119,7 +229,7 @@ def register(
         )
     reason = _describe_config(config)
     record(session, agent.tenant_id, audit, Action.CALLBACK_REGISTER, hook.public_id, reason=reason)
-    return _start_challenge(session, hook, secrets)
+    return hook
 
 
 def _remove_unverified(session: Session, agent: Principal, now: datetime) -> list[Callback]:
@@ -166,14 +276,28 @@ def change(
     RateLimited or ValidationFailed.
     """
     hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
-    requested = (config.target.url, config.mode, config.projects)
-    needs_challenge = (hook.url, hook.mode, hook.projects) != requested
-    limits = (config.max_in_flight, config.timeout_seconds)
-    has_same_limits = (hook.max_in_flight, hook.timeout_seconds) == limits
-    if not needs_challenge and has_same_limits and config.headers is None:
-        return None
+    needs_challenge = not config.matches(hook)
+    _update(session, hook, secrets, config, audit=audit)
+    return _start_challenge(session, hook, secrets) if needs_challenge else None
+
+
+def _update(
+    session: Session,
+    hook: Callback,
+    secrets: CallbackSecrets,
+    config: CallbackConfig,
+    *,
+    audit: AuditContext,
+) -> None:
+    if (
+        config.matches(hook)
+        and config.max_in_flight in (None, hook.max_in_flight)
+        and config.timeout_seconds in (None, hook.timeout_seconds)
+        and config.headers is None
+    ):
+        return
     now = database_now(session)
-    if needs_challenge:
+    if not config.matches(hook):
         callbacks.change_status(hook, callbacks.CallbackTransition.CHANGE, now)
         hook.status_reason = hook.approved_at = hook.notified_cursor = None
         hook.challenged_at = hook.challenge_address_class = hook.challenge_cause = None
@@ -182,10 +306,7 @@ def change(
     _configure(hook, config, secrets, now)
     session.flush()
     reason = _describe_config(config)
-    record(session, agent.tenant_id, audit, Action.CALLBACK_UPDATE, hook.public_id, reason=reason)
-    if not needs_challenge:
-        return None
-    return _start_challenge(session, hook, secrets)
+    record(session, hook.tenant_id, audit, Action.CALLBACK_UPDATE, hook.public_id, reason=reason)
 
 
 def change_secret(
@@ -257,7 +378,8 @@ def _configure(
     elif hook.url != config.target.url:
         secrets.set_headers(hook, {})  # The new endpoint must not get the old one's credentials.
     hook.url, hook.mode, hook.projects = config.target.url, config.mode, config.projects
-    hook.max_in_flight, hook.timeout_seconds = config.max_in_flight, config.timeout_seconds
+    hook.max_in_flight = config.max_in_flight or hook.max_in_flight or DEFAULT_IN_FLIGHT
+    hook.timeout_seconds = config.timeout_seconds or hook.timeout_seconds or DEFAULT_TIMEOUT_SECONDS
     hook.changed_at = now
 
 

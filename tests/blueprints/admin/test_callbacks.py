@@ -113,10 +113,10 @@ def test_one_delivering_callback_is_active_per_agent_and_project(
         "acme", "two", [*verbs("main", "claim", "callback"), *verbs("other", "claim", "callback")]
     )
     first = registered(agent, projects=["main"])
-    both = registered(agent, projects=["main", "other"])
-    every = registered(agent)
-    other = registered(agent, projects=["other"])
-    telling = registered(agent, mode="notify")
+    both = registered(agent, url="https://both.example.com/", projects=["main", "other"])
+    every = registered(agent, url="https://every.example.com/")
+    other = registered(agent, url="https://other.example.com/", projects=["other"])
+    telling = registered(agent, url="https://telling.example.com/", mode="notify")
     assert decided(admin, first, "approve").status_code == 200
     for callback_id in (both, every):
         refused = decided(admin, callback_id, "approve")

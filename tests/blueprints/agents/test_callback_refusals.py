@@ -23,7 +23,7 @@ def test_registration_replaces_only_the_agents_own_that_never_passed(
     webhook: CallbackSetup,
 ) -> None:
     other = webhook.world.agent("acme", "other", verbs("main", "callback"))
-    pending, moved = registered(webhook.agent), webhook.approve_new()
+    pending, moved = registered(webhook.agent, url=f"{URL}/1"), webhook.approve_new()
     webhook.respond_with(404)
     webhook.agent.call("PATCH", f"A/callbacks/{moved}", json={"url": f"{URL}/new"})
     others = register(other).json["callback_id"]

@@ -165,3 +165,14 @@ def test_suspension_during_a_claim_sends_nothing_and_uses_no_attempt(
     with pytest.raises(delivery.LeaseEnded):
         sender.answer()
     assert inbox.take_one().json["attempts"] == 1
+
+
+@pytest.mark.servers_only
+def test_replicas_register_one_callback(database: TestDatabase) -> None:
+    hooks, agent = Hooks(database), make_tenant(database).agent(verbs=VERBS).agent
+    hooks.receiver.answering = right()
+    first = [hook for hook, _ in register_together(hooks, [agent] * 15)]
+    approved = hooks.decide(first[0], CallbackTransition.APPROVE)
+    again = [hook for hook, _ in register_together(hooks, [agent] * 15)]
+    assert {hook.id for hook in first + again} == {approved.id}
+    assert {hook.status for hook in again} == {"active"}

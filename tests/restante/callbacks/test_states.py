@@ -69,7 +69,7 @@ def test_invalid_transition_message_includes_a_remedy() -> None:
     assert explain_invalid_transition(CallbackStatus.REJECTED, CallbackTransition.APPROVE) == (
         "The callback cannot be approved, because its status is rejected. This action requires the "
         "status pending_approval. To request approval again, the agent can change the callback's "
-        "url, mode or projects, or register a new callback."
+        "url, mode or projects, or delete it and register a new callback."
     )
     refused = [
         (status, step)

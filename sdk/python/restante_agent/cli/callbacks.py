@@ -13,7 +13,6 @@ from restante_agent.cli.options import Connection, option_with_default, pass_con
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import parse_headers
-from restante_agent.types import Callback
 
 _TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
 project_option = click.option(
@@ -71,6 +70,8 @@ def register_callback(
     """Register a callback. A tenant admin must then approve it.
 
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
+    Repeating the command keeps the callback's ID. Only a new mode or other projects need approval
+    again.
     """
     secret = _read_secret(signing_secret_file)
     headers = _read_headers(headers_file)
@@ -78,32 +79,10 @@ def register_callback(
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
-    if created.status != "pending_approval":
-        return
-    notes = _remove_duplicates(connection, created, next(iter(options["projects"]), None))
-    if not connection.as_json:
+    action = {"pending_approval": "approve", "suspended": "resume"}.get(created.status)
+    if action and not connection.as_json:
         page = f"{connection.client.session.base_url}/callbacks/{created.callback_id}"
-        for line in (*notes, f"Next, a tenant admin must approve it at {page}"):
-            print_text(line)
-
-
-def _remove_duplicates(connection: Connection, created: Callback, project: str | None) -> list[str]:
-    """Remove earlier requests to approve the same callback. Return a note on each duplicate."""
-    callbacks, notes = connection.client.callbacks, []
-    for other in callbacks.list(project=project):
-        if other.callback_id == created.callback_id:
-            break  # The list is oldest first.
-        if (other.url, other.mode, other.projects) != (created.url, created.mode, created.projects):
-            continue
-        if other.status == "pending_approval":
-            callbacks.delete(other.callback_id, project=project)
-            notes.append(f"It replaces {other.callback_id}, which was not approved yet.")
-        elif other.status == "active":
-            notes.append(
-                f"{other.callback_id} is already active for this URL, so remove one of the two."
-                " To change its timeout or headers, use `restante-agent callback update`."
-            )
-    return notes
+        print_text(f"Next, a tenant admin must {action} it at {page}")
 
 
 def _read_headers(file: TextIO | None) -> dict[str, str] | None:

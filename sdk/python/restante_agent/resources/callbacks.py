@@ -41,6 +41,9 @@ class Callbacks(Resource[Mode]):
     ) -> Call[Callback]:
         """Register a callback. It receives events after a tenant admin has approved it.
 
+        Registering the same URL again updates its callback. Only a new mode or other projects need
+        approval again.
+
         Args:
             url: The HTTPS URL. It must already be running, because the server sends a challenge.
             secret: The signing secret, of at least 32 bytes.
