@@ -363,8 +363,8 @@ export class Client {
     }): Promise<wire.Callback>;
     /** Return the agent's callbacks. */
     list(options?: { project?: string }): Promise<wire.Callback[]>;
-    /** Change a callback's timeout or replace its headers, which needs no new approval. Throws NotFound. */
-    update(callbackId: string, options: { project?: string; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
+    /** Change a callback's limits or replace its headers, which needs no new approval. Throws NotFound. */
+    update(callbackId: string, options: { project?: string; maxInFlight?: number; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
     /** Remove a callback. Throws NotFound. */
     delete(callbackId: string, options?: { project?: string }): Promise<wire.DeleteCallbackResponse>;
   };

@@ -30,7 +30,7 @@ def test_callback_with_a_failed_challenge_is_listed_and_removed(
     # The host does not exist, so the server saves the callback and reports the failed challenge.
     url = "https://unknown-host.example.com/hook"
     assert "export RESTANTE_CALLBACK_SECRET=" in run("register", url, code=2)
-    register = ("register", url, "--signing-secret-file", str(secret_file))
+    register = ("register", url, "--signing-secret-file", str(secret_file), "--max-in-flight=3")
     refusal = run(*register, "--headers-file", str(secret_file), code=2)
     assert "Line 1 of --headers-file is not a header" in refusal
     assert "s" * 32 not in refusal
@@ -42,6 +42,8 @@ def test_callback_with_a_failed_challenge_is_listed_and_removed(
     assert (found["timeout_seconds"], found["header_names"]) == (90, ["authorization"])
     updated = json.loads(run("update", found["callback_id"], "--timeout=300", "--json"))
     assert (updated["timeout_seconds"], updated["header_names"]) == (300, ["authorization"])
+    lowered = json.loads(run("update", found["callback_id"], "--max-in-flight=1", "--json"))
+    assert (updated["max_in_flight"], lowered["max_in_flight"]) == (3, 1)
     assert "challenge_failed" in run("list")
     assert run("remove", found["callback_id"]) == f"Removed {found['callback_id']}.\n"
     assert run("list") == "No callbacks.\n"

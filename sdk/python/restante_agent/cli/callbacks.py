@@ -18,6 +18,11 @@ _TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
 project_option = click.option(
     "--project", help="Needed only if the agent's callback scope is not in its default project."
 )
+max_in_flight_option = click.option(
+    "--max-in-flight",
+    type=int,
+    help="Most requests that the endpoint gets at once, from 1 to 1000. A new callback has 10.",
+)
 timeout_option = click.option(
     "--timeout",
     "timeout_seconds",
@@ -51,6 +56,7 @@ def callback() -> None:
     help="File whose first line is the secret with which the endpoint verifies deliveries."
     f" Default: {SECRET_VARIABLE}.",
 )
+@max_in_flight_option
 @timeout_option
 @headers_option
 @option_with_default(
@@ -113,6 +119,7 @@ def list_callbacks(connection: Connection, project: str | None) -> None:
 @callback.command("update")
 @click.argument("callback_id")
 @project_option
+@max_in_flight_option
 @timeout_option
 @headers_option
 @pass_connection
@@ -120,17 +127,16 @@ def update_callback(
     connection: Connection,
     callback_id: str,
     project: str | None,
-    timeout_seconds: int | None,
     headers_file: TextIO | None,
+    **limits: int | None,
 ) -> None:
-    """Change a callback's timeout or headers. It stays approved."""
-    if timeout_seconds is None and headers_file is None:
-        raise click.UsageError("There is nothing to change. Pass --timeout or --headers-file.")
+    """Change a callback's limits or headers. It stays approved."""
+    if set(limits.values()) == {None} and headers_file is None:
+        raise click.UsageError(
+            "There is nothing to change. Pass --max-in-flight, --timeout or --headers-file."
+        )
     updated = connection.client.callbacks.update(
-        callback_id,
-        project=project,
-        timeout_seconds=timeout_seconds,
-        headers=_read_headers(headers_file),
+        callback_id, project=project, headers=_read_headers(headers_file), **limits
     )
     connection.print_result(updated.raw, f"Updated {callback_id}.")
 

@@ -89,16 +89,19 @@ class Callbacks(Resource[Mode]):
         callback_id: str,
         *,
         project: str | None = None,
+        max_in_flight: int | None = None,
         timeout_seconds: int | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Call[Callback]:
-        """Change a callback's timeout or replace its headers, which needs no new approval.
+        """Change a callback's limits or replace its headers, which needs no new approval.
 
         `project` is as for `list`. Raises NotFound or ValidationFailed.
         """
         path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
         body = build_body(
-            timeout_seconds=timeout_seconds, headers=None if headers is None else dict(headers)
+            max_in_flight=max_in_flight,
+            timeout_seconds=timeout_seconds,
+            headers=None if headers is None else dict(headers),
         )
         request = Request(method="PATCH", path=path, body=body)
         return Call(_with_callback_scope(request, project), build_parser(Callback))
