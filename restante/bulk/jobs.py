@@ -24,7 +24,7 @@ from restante.models.accounts import Client, ClientStatus
 from restante.models.audit import AuditEntry
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.permissions.roles import Permission
-from restante.quarantine.amend import check_may_amend
+from restante.quarantine.amend import check_amended_payload, check_may_amend
 from restante.quarantine.selection import (
     BulkSelection,
     FailureFilter,
@@ -249,6 +249,7 @@ def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -
         found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
         if request.action is BulkAction.AMEND:
             found.check_amendable()
+            check_amended_payload(session, found.events, request.amended_payload or b"{}")
     return _put_online_first(session, found) if request.canary and to_run else found
 
 

@@ -7,6 +7,7 @@ the copy takes over its position. Otherwise the copy joins the end of the key.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
@@ -21,9 +22,10 @@ from restante.errors import RestanteError
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.events import failures, rows
 from restante.inbox.events.envelope import EventOptions
-from restante.inbox.events.lookup import LocatedEvent, StoredRow
+from restante.inbox.events.lookup import LocatedEvent, StoredRow, iter_envelopes
 from restante.inbox.events.publication import NewEvent, hash_key
 from restante.inbox.events.retries import load_policy
+from restante.inbox.publishing.provenance import check_payload_type
 from restante.inbox.state import ordering, transitions
 from restante.inbox.state.append import LockedInboxRow, append, lock_inboxes
 from restante.lifecycle import Trigger, has_passed
@@ -173,3 +175,9 @@ def check_may_amend(session: Session, admin: AdminCaller) -> None:
             "Amending replaces the whole payload, and some payload fields are redacted for your "
             "role. Ask a tenant admin to amend the event, or redrive or discard it."
         )
+
+
+def check_amended_payload(session: Session, event_ids: Sequence[bytes], payload: bytes) -> None:
+    """Raise ValidationFailed if a new payload has a reserved `type` other than its event's own."""
+    for row in iter_envelopes(session, event_ids):
+        check_payload_type(payload, "/amend", server_type=orjson.loads(row.envelope)["type"])

@@ -23,8 +23,9 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.events.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
-from restante.quarantine.amend import check_may_amend
+from restante.quarantine.amend import check_amended_payload, check_may_amend
 from restante.reporting.event_detail import inspect_event, read_payload
 from restante.reporting.event_labels import load_labels
 from restante_server.extensions import app_state
@@ -60,6 +61,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         edited = original
     else:
         error = validate_json(edited, max_bytes=app_state().settings.payload_limit_bytes)
+        error = error or _validate_type(session, not_null(raw_id), edited)
         diff = diff_lines(original, edited) if error is None else None
         if error is None and step == "go" and forms.check_reason():
             error = f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters."
@@ -85,9 +87,19 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     )
 
 
+def _validate_type(session: Session, event_id: bytes, text: str) -> str | None:
+    try:
+        check_amended_payload(session, [event_id], text.encode())
+    except ValidationFailed as error:
+        return f"The payload's type {error.members['errors'][0]['detail']}"
+    return None
+
+
 def _needs_force(session: Session, admin: AdminCaller, order: jobs.BulkRequest) -> bool:
     try:
-        return not jobs.preview_job(session, admin, replace(order, force=False)).total
+        return not jobs.preview_job(
+            session, admin, replace(order, force=False, amended_payload=b"{}")
+        ).total
     except ValidationFailed:  # The event has left the quarantine. The job will report that.
         return False
 

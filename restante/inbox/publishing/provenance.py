@@ -1,7 +1,7 @@
 """Keep a producer from posing as the server or as another producer.
 
 Consumers rely on two things: only the server publishes its own event types, and an event corrects
-only an event of the same producer. Triage does not go through `publish`, so it is exempt.
+only an event of the same producer. Triage may copy any event, but the copy keeps its type.
 """
 
 from __future__ import annotations
@@ -31,6 +31,10 @@ SERVER_TYPES = frozenset(
         "callback_suspended",
         "unread_escalation",  # No longer sent, but existing handlers may still trust it.
         A2A_REQUEST,
+        # A callback's receiver tells these control messages from events by their type.
+        "callback_challenge",
+        "callback_test",
+        "inbox_updated",
     }
 )
 SERVER_TYPE_PREFIX = "restante."

@@ -244,3 +244,12 @@ def test_redrive_filter_selects_only_the_named_project(
     for project, total in (("main", 1), ("other", 0), ("unknown", 0)):
         body = {"filter": {"project": project}, "reason": "fixed", "dry_run": True}
         assert triager.post(f"{ADMIN}/quarantine/redrive", body).json["total"] == total
+
+
+def test_amend_cannot_add_a_reserved_type(alice: Caller, bob: Caller, triager: Caller) -> None:
+    bob.publish(alice)
+    old = alice.claim()[0]["event_id"]
+    alice.post(f"A/inbox/{old}/reject", {"claim_generation": 1, "reason": "x"})
+    body = {"event_ids": [old], "reason": "r", "amend": {"payload": {"type": "callback_test"}}}
+    (error,) = triager.post(f"{ADMIN}/quarantine/redrive", body).json["errors"]
+    assert error["pointer"] == "/amend/payload/type"

@@ -277,3 +277,16 @@ def test_only_an_admin_of_the_tenant_manages_the_schedules_of_others(inbox: Agen
     )
     assert deleted.id == schedule_id
     assert tick(inbox) == 0
+
+
+def test_stored_schedule_with_a_reserved_type_is_paused_with_the_reason(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as older_version:
+        older_version.setattr("restante.inbox.publishing.provenance.SERVER_TYPES", ())
+        schedule_id = add_schedule(inbox, type="inbox_updated")
+    assert tick(inbox) == 0
+    reason = str(load_schedule(inbox, schedule_id).paused_reason)
+    assert "'inbox_updated', which is reserved" in reason
+    with pytest.raises(ValidationFailed, match="reserved"):
+        add_schedule(inbox, type="inbox_updated")

@@ -145,8 +145,12 @@ def test_retry_now_leaves_a_running_lease_alone(webhook: CallbackSetup) -> None:
     assert relay.run_lease(lease) == 1
 
 
-def test_sdk_passes_an_event_with_the_test_type_to_the_handler(webhook: CallbackSetup) -> None:
+def test_sdk_passes_an_event_with_the_test_type_to_the_handler(
+    webhook: CallbackSetup, monkeypatch: pytest.MonkeyPatch
+) -> None:
     webhook.approve_new()
+    # An older version accepted this type, and its events may still be waiting.
+    monkeypatch.setattr("restante.inbox.publishing.provenance.SERVER_TYPES", ())
     webhook.publish(type="callback_test")
     webhook.respond_with(204)
     run_relay_once(webhook.outside)

@@ -59,3 +59,9 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
     assert browser.answer.headers["Location"].startswith("/jobs/job_")
     run_bulk_jobs(world)
     assert alice.claim()[0]["corrects"] == late["event_id"]
+
+
+def test_form_explains_a_reserved_type(world: World, alice: Caller, bob: Caller) -> None:
+    (event_id,), browser = quarantine_events(alice, bob, "x"), signed_in(world)
+    form = {"csrf": browser.token(), "step": "check", "payload": '{"type": "inbox_updated"}'}
+    assert "is reserved" in browser.post(f"/events/{event_id}/amend", form).text
