@@ -19,7 +19,7 @@ MAX_VALUE_LENGTH = 4_096
 MIN_HIDDEN_LENGTH = 4
 """A shorter value is no credential, and hiding it would make an error message unreadable."""
 
-_PREFIX_LENGTH = 16
+_SCHEMES = ("basic", "bearer", "token")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _VALUE = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 _REFUSED_NAME = re.compile(
@@ -67,21 +67,22 @@ def check_headers(headers: Mapping[str, str]) -> None:
         seen.add(normalized)
 
 
-def hide_values(text: str, headers: Mapping[str, str]) -> str:
+def hide_values(text: str, headers: Mapping[str, str], *, is_cut_off: bool = False) -> str:
     """Return an endpoint's text without the headers' values, which an error page may repeat.
 
     This also finds a credential without its scheme, and one escaped for JSON, HTML or a URL.
+    Only whole values match, because a sender could otherwise guess one character at a time. A text
+    that `is_cut_off` may end inside a value, so its end is dropped whatever it contains.
     """
     forms: set[str] = set()
-    for value in headers.values():
-        for secret in (value, value.partition(" ")[2]):
+    for name, value in headers.items():
+        scheme, _, credential = value.partition(" ")
+        has_scheme = name.lower().endswith("authorization") or scheme.lower() in _SCHEMES
+        for secret in (value, credential if has_scheme else ""):
             if len(secret) >= MIN_HIDDEN_LENGTH:
                 in_json = json.dumps(secret)[1:-1]
                 forms |= {secret, in_json, in_json.replace("/", r"\/")}
                 forms |= {html.escape(secret), quote(secret), quote(secret, safe="")}
     for form in sorted(forms, key=len, reverse=True):
-        start = text.rfind(form[:_PREFIX_LENGTH])
-        if start >= 0 and form.startswith(text[start:]):  # The text was cut off inside the value.
-            text = text[:start] + form
         text = text.replace(form, "****")  # The text never grows, so it still fits its column.
-    return text
+    return text[: -max(map(len, forms))] if is_cut_off and forms else text

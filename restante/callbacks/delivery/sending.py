@@ -80,7 +80,11 @@ def send_signed(
         return delivery.DeliveryResult(
             outcome, None, clock() - started, cause=cause, request_headers=headers
         )
-    text = hide_values(response.body.decode(errors="replace"), message.gateway_headers)
+    text = hide_values(
+        response.body.decode(errors="replace"),
+        message.gateway_headers,
+        is_cut_off=response.truncated,
+    )
     result = delivery.DeliveryResult(
         delivery.classify_status(response.status, carried_event=reader is not None),
         response.status,

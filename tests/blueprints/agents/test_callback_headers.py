@@ -12,7 +12,7 @@ from sqlalchemy import select
 from restante.callbacks.delivery.scheduler import Capacity
 from restante.callbacks.headers import hide_values
 from restante.callbacks.secrets import CallbackSecrets
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackResponse
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante_server.jobs.callbacks import make_relay
 from tests.blueprints.console.support.callbacks import CallbackSetup
@@ -157,9 +157,26 @@ def test_headers_survive_a_new_secret_key(webhook: CallbackSetup) -> None:
         (f"got Basic {TOKEN}.", "got ****."),
         (TOKEN.replace("/", "\\/"), "****"),
         ("?key=Z2F0ZXdheS9wYXNzd29yZA%2F%2B%3D%3D", "?key=****"),
-        (f"cut off at {TOKEN[:-3]}", "cut off at ****"),
         ("Basic error 1", "Basic error 1"),
     ],
 )
 def test_repeated_values_are_hidden(text: str, expected: str) -> None:
     assert hide_values(text, HEADERS | {"X-Version": "1"}) == expected
+
+
+@pytest.mark.parametrize("value", ["Bearer github_pat_8c1ba9", "correct horse battery"])
+def test_partly_right_guess_looks_like_a_wrong_one(value: str) -> None:
+    for guess in (value[:-1], value[:17], value[8:]):
+        assert hide_values(f"No order {guess}", {"X-Key": value}) == f"No order {guess}"
+
+
+def test_excerpt_omits_a_value_that_the_server_cut_off(webhook: CallbackSetup) -> None:
+    value = "k3y" * 1300
+    webhook.approve_new(gateway_headers={"X-Key": value})
+    webhook.respond_with(400, f"Bad header {'.' * 500}{value}".encode())
+    webhook.publish()
+    deliver(webhook)
+    text = webhook.world.state.database.run(
+        lambda s: s.scalar(select(CallbackResponse.excerpt))
+    ).decode()
+    assert ("Bad header" in text, "k3yk3y" in text) == (True, False)
