@@ -81,7 +81,9 @@ _PARSERS: dict[str, Callable[[str], object]] = {
 class Settings(BaseSettings):
     """The server's settings. Durations are in seconds and sizes in bytes, unless named otherwise."""
 
-    model_config = SettingsConfigDict(frozen=True, extra="ignore", validate_default=False)
+    model_config = SettingsConfigDict(
+        frozen=True, extra="ignore", validate_default=False, hide_input_in_errors=True
+    )
     needs_secret_key: ClassVar[bool] = True
 
     instance: Path = Field(default_factory=lambda: Path.cwd() / "instance")
@@ -134,7 +136,7 @@ class Settings(BaseSettings):
     egress_own: str = ""
     egress_ports: str = "443,8443"
     egress_ca_file: Path | None = None
-    egress_proxy: str = ""
+    egress_proxy: SecretStr = SecretStr("")
 
     @property
     def embedded(self) -> bool:
@@ -185,9 +187,9 @@ class Settings(BaseSettings):
         return parse_origins(self.mcp_allowed_origins)
 
     @property
-    def forward_proxy(self) -> tuple[str, int] | None:
-        """The host and port of the proxy for outbound requests, or None to connect directly."""
-        return parse_proxy(self.egress_proxy)
+    def forward_proxy(self) -> tuple[str, int, bytes | None] | None:
+        """The host, port and credentials of the outbound proxy, or None to connect directly."""
+        return parse_proxy(self.egress_proxy.get_secret_value())
 
     @property
     def timeouts(self) -> SessionTimeouts:
@@ -312,9 +314,10 @@ class Settings(BaseSettings):
 
     @field_validator(*_PARSERS)
     @classmethod
-    def _validate_parsable(cls, text: str, info: ValidationInfo) -> str:
+    def _validate_parsable(cls, value: str | SecretStr, info: ValidationInfo) -> str | SecretStr:
+        text = value if isinstance(value, str) else value.get_secret_value()
         _PARSERS[str(info.field_name)](text)
-        return text
+        return value
 
     @field_validator("egress_ca_file")
     @classmethod

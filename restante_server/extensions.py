@@ -119,8 +119,10 @@ def _yield_until_idle() -> None:
 def make_egress(settings: Settings, policy: Policy | None = None) -> Egress:
     """Create the outbound HTTP client, by default with the settings' policy. Each process needs one."""
     resolver = system_resolver()
-    proxy = settings.forward_proxy
-    forward = None if proxy is None else ForwardProxy(*proxy, resolver)
+    forward = None
+    if proxy := settings.forward_proxy:
+        host, port, credentials = proxy
+        forward = ForwardProxy(host, port, resolver, credentials)
     connector = Connector(
         create_tls_context(settings.egress_ca_file),
         ConnectionTimeouts(),

@@ -14,18 +14,20 @@ import math
 import re
 import socket
 import ssl
+from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import Any, Protocol, TypeVar
+from urllib.parse import unquote_to_bytes
 
 from restante.egress.addresses import Address, parse_address
-from restante.egress.errors import CallFailed, EgressRefused, FailureCause
+from restante.egress.errors import CallFailed, EgressRefused, FailureCause, TunnelRefused
 from restante.egress.url import MAX_HOST_LENGTH, Target, parse_host, parse_port
 from restante.semaphore import FairSemaphore, Owner
 
@@ -147,6 +149,7 @@ class ForwardProxy:
     host: str
     port: int
     resolver: Resolver
+    credentials: bytes | None = field(default=None, repr=False)
 
     def resolve(self, deadline: Deadline) -> Iterator[Address]:
         """Yield the proxy's addresses. It is a server setting, so the policy does not apply.
@@ -164,7 +167,9 @@ class ForwardProxy:
         yield from filter(None, map(parse_address, resolved))
 
 
-def open_tunnel(stream: Connection, address: Address, port: int) -> None:
+def open_tunnel(
+    stream: Connection, address: Address, port: int, credentials: bytes | None = None
+) -> None:
     """Ask the proxy for a tunnel to an address, with HTTP CONNECT (RFC 9110 section 9.3.6).
 
     Raises:
@@ -172,7 +177,10 @@ def open_tunnel(stream: Connection, address: Address, port: int) -> None:
     """
     host = f"[{address}]" if address.version == 6 else str(address)
     authority = f"{host}:{port}"
-    stream.send(f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n\r\n".encode())
+    request = f"CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n".encode()
+    if credentials is not None:
+        request += b"Proxy-Authorization: Basic %b\r\n" % b64encode(credentials)
+    stream.send(request + b"\r\n")
     received = b""
     while b"\r\n\r\n" not in received:
         data = stream.receive()
@@ -186,9 +194,16 @@ def open_tunnel(stream: Connection, address: Address, port: int) -> None:
     status = _STATUS_LINE.match(head)
     if status is None or not status[1].startswith(b"2"):
         status_text = "a non-HTTP response" if status is None else status[1].decode()
-        raise CallFailed(
+        advice = (
+            "Check the user name and password in RESTANTE_EGRESS_PROXY, which must be "
+            "percent-encoded. The proxy must accept Basic authentication"
+            if status_text in ("401", "407")  # Tinyproxy returns 401 for a wrong password.
+            else "The proxy gets the checked IP address and never a host name. Check that it "
+            "allows and can reach this address and port"
+        )
+        raise TunnelRefused(
             FailureCause.CONNECT,
-            f"the forward proxy returned {status_text} for CONNECT {authority}",
+            f"the forward proxy returned {status_text} for CONNECT {authority}. {advice}",
         )
     if early_data:  # In both TLS and HTTP, the client sends first.
         raise CallFailed(
@@ -196,24 +211,26 @@ def open_tunnel(stream: Connection, address: Address, port: int) -> None:
         )
 
 
-def parse_proxy(text: str) -> tuple[str, int] | None:
-    """Parse `http://host:port` into a host and a port. Return None for an empty string.
+def parse_proxy(text: str) -> tuple[str, int, bytes | None] | None:
+    """Parse a proxy's URL into a host, a port and any `user:password`. Return None if it is empty.
 
     Raises:
-        ValueError: The text is invalid. The message is written to follow the setting's name.
+        ValueError: The text is invalid. The message is written to follow the setting's name. It
+            repeats no part of the text, because any part could be a misplaced password.
     """
     if not text:
         return None
     scheme, _, authority = text.removesuffix("/").partition("://")
-    if scheme.lower() != "http" or "@" in authority or "/" in authority:
-        raise ValueError(
-            "must have the form http://host:port, without a path, username or password"
-        )
-    name, _, port = authority.rpartition(":")
-    try:
-        return parse_host(name)[0], parse_port(port)
-    except EgressRefused as error:
-        raise ValueError(f"must have the form http://host:port ({error.note})") from None
+    login, _, place = authority.rpartition("@")
+    name, _, port = place.rpartition(":")
+    with suppress(EgressRefused, UnicodeError):
+        user, _, password = map(unquote_to_bytes, login.partition(":"))
+        if scheme.lower() == "http" and "/" not in authority and b":" not in user:
+            return parse_host(name)[0], parse_port(port), user + b":" + password if login else None
+    raise ValueError(
+        "must have the form http://host:port or http://user:password@host:port, without a path. "
+        "Percent-encode the user name and the password"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,7 +302,7 @@ class Connector:
         tcp = self._open_tcp(address, target.port, deadline, proxy)
         try:
             if proxy is not None:
-                open_tunnel(tcp, address, target.port)
+                open_tunnel(tcp, address, target.port, proxy.credentials)
             connection: Connection = tcp
             if target.scheme != "http":
                 connection = _TlsConnection(tcp, self.context, target.host)

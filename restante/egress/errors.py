@@ -57,3 +57,7 @@ class CallFailed(RestanteError):
         super().__init__()
         self.cause = cause
         self.note = note
+
+
+class TunnelRefused(CallFailed):
+    """The outbound request failed at the forward proxy."""

@@ -11,7 +11,13 @@ from dataclasses import dataclass, replace
 from restante.egress.addresses import find_special_range, parse_address
 from restante.egress.client import Egress
 from restante.egress.connection import SERVER, Resolver
-from restante.egress.errors import BlockReason, CallFailed, EgressRefused, FailureCause
+from restante.egress.errors import (
+    BlockReason,
+    CallFailed,
+    EgressRefused,
+    FailureCause,
+    TunnelRefused,
+)
 from restante.egress.policy import Policy, Purpose, check_address, check_addresses, check_url
 from restante.egress.url import Target, parse_url
 
@@ -122,6 +128,8 @@ def explain_connection(url: str, client: Egress, *, purpose: Purpose) -> Connect
         address = client.probe(url, purpose=purpose)
     except EgressRefused as error:
         return ConnectionFinding(error.reason, error.note)
+    except TunnelRefused as error:  # Its note has the remedy.
+        return ConnectionFinding(error.cause, error.note)
     except CallFailed as error:
         return ConnectionFinding(error.cause, error.note, _CONNECTION_REMEDIES.get(error.cause))
     return ConnectionFinding(None, f"{address} accepted the connection")

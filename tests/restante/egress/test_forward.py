@@ -24,11 +24,17 @@ from restante.egress.connection import (
     parse_proxy,
 )
 from restante.egress.errors import CallFailed, EgressRefused, FailureCause
-from restante.egress.policy import Allowlist, Policy
+from restante.egress.explain import explain_connection
+from restante.egress.policy import Allowlist, Policy, Purpose
 from restante_server.config import Settings
 from restante_server.extensions import make_egress
 from tests.restante.egress.canned import OK, FakeResolver
 from tests.restante.egress.servers import NAME, TlsServer, saying, serving
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 
 @dataclass
@@ -170,19 +176,67 @@ def test_unreachable_proxy_is_a_connect_failure(ca_file: Path) -> None:
 
 @pytest.mark.parametrize("text", ["http://squid:3128", "HTTP://squid:3128/"])
 def test_parse_proxy_returns_host_and_port(text: str) -> None:
-    assert parse_proxy(text) == ("squid", 3128)
-    assert parse_proxy("http://[fd00::7]:3128") == ("fd00::7", 3128)
+    assert parse_proxy(text) == ("squid", 3128, None)
+    assert parse_proxy("http://[fd00::7]:3128") == ("fd00::7", 3128, None)
     assert parse_proxy("") is None
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        *("squid:3128", "https://squid:3128", "http://user:word@squid:3128", "http://squid"),
+        *("squid:3128", "https://squid:3128", "http://squid"),
         *("http://squid:3128/path", "http://squid:0", "http://:3128", "socks5://squid:1080"),
+        *("http://user:hunter2", "http://user:hunter2@squid", "http://user:hunter2/@squid:1"),
+        *("user:hunter2@squid:3128", "http://user:hunter2:3128", "http://u%3A:hunter2@squid:1"),
     ],
 )
 def test_invalid_proxy_setting_prevents_startup(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RESTANTE_EGRESS_PROXY", text)
-    with pytest.raises(ValidationError, match=r"http://host:port"):
+    with pytest.raises(ValidationError, match=r"http://host:port") as refused:
         Settings()
+    assert "hunter2" not in str(refused.value)
+
+
+def test_credentials_are_percent_decoded() -> None:
+    parsed = parse_proxy("http://corp%5Cann:p%40ss:%2F%C3%A4+@squid:3128")
+    assert parsed == ("squid", 3128, "corp\\ann:p@ss:/ä+".encode())
+
+
+@pytest.mark.parametrize(("status", "advice"), [(403, "never a host name"), (407, "password")])
+def test_refused_tunnel_has_advice(ca_file: Path, status: int, advice: str) -> None:
+    with proxied(b"HTTP/1.1 %d No\r\n\r\n" % status) as proxy:
+        client = egress(TlsServer(443), ca_file, proxy, FakeResolver([["127.0.0.1"]]))
+        finding = explain_connection(f"https://{NAME}/", client, purpose=Purpose.CALLBACK)
+    assert (advice in finding.why, finding.remedy) == (True, None)
+
+
+@pytest.fixture
+def tinyproxy_port(tmp_path: Path) -> Iterator[int]:
+    program, port, config = skip_if_unavailable(debian.tinyproxy), free_port(), tmp_path / "conf"
+    config.write_text(f"Port {port}\nListen 127.0.0.1\nBasicAuth user hunter2\n")
+    proxy = Process([*program, "-d", "-c", config], log=tmp_path / "output")
+    try:
+        wait_until(lambda: "Accepting connections" in proxy.tail(), "Tinyproxy to listen")
+        yield port
+    finally:
+        proxy.kill_group()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("login", ["user:hunter%32@", "user:hunter3@", ""])
+def test_real_proxy_needs_the_password(
+    authority: trustme.CA, ca_file: Path, tmp_path: Path, tinyproxy_port: int, login: str
+) -> None:
+    with serving(authority, saying(OK), name="127.0.0.1") as server:
+        place, proxy = f"127.0.0.1:{server.port}", f"http://{login}127.0.0.1:{tinyproxy_port}"
+        settings = Settings(
+            instance=tmp_path, egress_allow=place, egress_ca_file=ca_file, egress_proxy=proxy
+        )
+        client = make_egress(settings)
+        try:
+            outcome = str(client.send("POST", f"https://{place}/", headers={}, body=b"x").status)
+        except CallFailed as error:
+            outcome = error.note
+    assert outcome == "200" if "%32" in login else "user name and password" in outcome
+    assert "hunter" not in repr([outcome, settings, settings.model_dump(), client.connect])
+    assert "authorization" not in repr(server.requests).lower()
