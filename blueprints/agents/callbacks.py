@@ -31,6 +31,7 @@ from restante.callbacks.headers import MAX_HEADERS
 from restante.callbacks.monitoring.attempts import list_own_attempts
 from restante.callbacks.registration import manage
 from restante.callbacks.registration.challenger import RegistrationKey
+from restante.callbacks.secrets import CREATE_SECRET
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.ids import Prefix, parse_id
@@ -66,8 +67,8 @@ class CreateCallbackRequest(RequestModel):
 
     url: str = Field(description="The HTTPS URL that the server posts to.")
     secret: str = Field(
-        description="The secret for signing deliveries and verifying the challenge. It must have "
-        "at least 32 bytes. A secret that starts with `whsec_` is decoded as base64."
+        description="The secret for signing deliveries and verifying the challenge. "
+        f"Create one with `{CREATE_SECRET}`."
     )
     mode: Literal["notify", "deliver"] = Field(
         description="`notify` sends a notification when events are available. `deliver` claims "
@@ -268,10 +269,7 @@ class UpdateCallbackRequest(RequestModel):
 class RotateCallbackSecretRequest(RequestModel):
     """The callback's new secret."""
 
-    secret: str = Field(
-        description="The new secret. It must have at least 32 bytes. A secret that starts with "
-        "`whsec_` is decoded as base64."
-    )
+    secret: str = Field(description=f"The new secret. Create one with `{CREATE_SECRET}`.")
 
 
 class RotateCallbackSecretResponse(ResponseModel):

@@ -30,6 +30,7 @@ PREFIX = "whsec_"
 MIN_SECRET_BYTES = 32
 MIN_KEY_BYTES = 24  # Standard Webhooks sets this minimum for `whsec_` secrets.
 MAX_SECRET_LENGTH = 512
+CREATE_SECRET = "export RESTANTE_CALLBACK_SECRET=whsec_$(openssl rand -base64 32)"
 
 
 def decode_key(secret: str) -> bytes:
@@ -47,10 +48,7 @@ def check_secret(secret: str) -> str:
     if len(secret) > MAX_SECRET_LENGTH:
         raise _invalid_secret(f"must be at most {MAX_SECRET_LENGTH} characters long")
     if len(secret.encode()) < MIN_SECRET_BYTES:
-        raise _invalid_secret(
-            f"must be at least {MIN_SECRET_BYTES} bytes long. Generate a secret with `openssl "
-            "rand -hex 32`"
-        )
+        raise _invalid_secret(f"must be at least {MIN_SECRET_BYTES} bytes long")
     try:
         key = decode_key(secret)
     except ValueError:
@@ -73,7 +71,7 @@ def contains_secret(secrets: Sequence[str], secret: str) -> bool:
 
 
 def _invalid_secret(detail: str) -> ValidationFailed:
-    return ValidationFailed.at("/secret", detail)
+    return ValidationFailed.at("/secret", f"{detail}. To create a secret, run `{CREATE_SECRET}`")
 
 
 ENCRYPTION_PURPOSE = "callback-secrets"
@@ -157,17 +155,22 @@ def encryption_context(secret_id: bytes) -> str:
 KEY_BYTES = 32
 
 
+def generate_secret() -> str:
+    """Return a random secret in the Standard Webhooks format."""
+    return PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
+
+
 def rotate_secret(
     session: Session, admin: AdminCaller, public_id: str, secrets: CallbackSecrets
 ) -> tuple[str, datetime]:
-    """Generate a new secret in the Standard Webhooks format, or raise NotFound.
+    """Give a callback a new random secret, or raise NotFound.
 
     Returns:
         The secret, which is shown only once, and the time until which the previous one also signs.
     """
     admin.require(Permission.CALLBACKS_WRITE)
     hook = lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
-    secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
+    secret = generate_secret()
     now = database_now(session)
     secrets.add(session, hook.id, secret, now=now)
     admin.record(session, Action.CALLBACK_SECRET, hook.public_id)

@@ -19,6 +19,7 @@ from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, get_tenant
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action
+from restante.callbacks.secrets import generate_secret
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.publication import Publication
@@ -39,7 +40,6 @@ from restante.permissions.scopes import (
 )
 from restante.questions.inboxes import create_approvals_inbox
 from restante.storage.transaction import Database
-from restante.tokens import new_secret
 from restante_server.cli.output import build_client_variables, format_exports
 from restante_server.demo import PROJECT, TENANT
 
@@ -79,7 +79,9 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
     variables = _read_env_file(demo.agent_file)
     if "RESTANTE_CALLBACK_SECRET" not in variables:
         database.run(_grant_callback_scope)
-        _write_env_file(demo.agent_file, variables | {"RESTANTE_CALLBACK_SECRET": new_secret()})
+        _write_env_file(
+            demo.agent_file, variables | {"RESTANTE_CALLBACK_SECRET": generate_secret()}
+        )
     return demo
 
 

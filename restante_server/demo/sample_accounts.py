@@ -20,13 +20,13 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import get_tenant
 from restante.auth.credentials import rotate_secret
 from restante.callbacks.registration.manage import remove_agent_callbacks
+from restante.callbacks.secrets import generate_secret
 from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback
 from restante.models.members import Member
 from restante.models.types import not_null
 from restante.permissions.scopes import parse_scopes
 from restante.questions.inboxes import create_question_inbox
-from restante.tokens import new_secret
 from restante_server.demo import PROJECT, TENANT
 
 _QUESTION_INBOX = "sample-questions"
@@ -79,7 +79,7 @@ def create_sample_accounts(session: Session, admin: AdminCaller, member: Member)
             project=PROJECT,
             emails=[member.email],
         )
-    return {"agents": agents, "callback_secret": new_secret()}
+    return {"agents": agents, "callback_secret": generate_secret()}
 
 
 def _prepare_agent(session: Session, admin: AdminCaller, short_name: str) -> AgentCredentials:

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 from blueprints.console.common import current_user
 from blueprints.console.common.user import is_local_demo
 from restante.callbacks.access import load_active_agents
+from restante.callbacks.secrets import CREATE_SECRET
 from restante.permissions.scopes import ScopeAction
 from restante_server.app_root import APP_ROOT
 from restante_server.cli.demo import AGENT, shorten_path
@@ -29,6 +30,7 @@ class CallbackCommands:
     start: str | None = None
     publish: str | None = None
     needs_scope: bool = False
+    create_secret: str = CREATE_SECRET
 
 
 def build_commands(project: str | None = None, *, needs_scope: bool = True) -> CallbackCommands:

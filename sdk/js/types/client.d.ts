@@ -350,7 +350,7 @@ export class Client {
 
   /** The URLs to which the server posts this agent's events. Pass `project` if the callback scope is not in the default project. */
   readonly callbacks: {
-    /** Register a running HTTPS endpoint, with a secret of at least 32 bytes. It gets events once an admin approves it. */
+    /** Register a running HTTPS endpoint, with its `whsec_` secret. It gets events once an admin approves it. */
     create(url: string, secret: string, options?: Idempotent & {
       /** Default: all projects in which the agent has the callback scope. */
       projects?: string[];

@@ -40,6 +40,6 @@ def test_older_demo_gets_a_secret_and_the_scope_unless_it_was_revoked(
 
     assert (SCOPE in database.run(lambda s: read_grants(s, admin, agent_id))) is not was_revoked
     upgraded = file.read_text()
-    assert "RESTANTE_CALLBACK_SECRET=" in upgraded
+    assert "RESTANTE_CALLBACK_SECRET=whsec_" in upgraded
     demo.make_demo(database, tmp_path, URL)
     assert file.read_text() == upgraded

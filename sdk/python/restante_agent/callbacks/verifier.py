@@ -30,9 +30,7 @@ from restante_agent.callbacks.keys import Jwks, KeyCache
 from restante_agent.errors import ConfigurationError
 
 SECRET_VARIABLE = "RESTANTE_CALLBACK_SECRET"
-CREATE_SECRET = (
-    f"export {SECRET_VARIABLE}=$(python3 -c 'import secrets; print(secrets.token_hex(32))')"
-)
+CREATE_SECRET = f"export {SECRET_VARIABLE}=whsec_$(openssl rand -base64 32)"
 _MAX_AGE_SECONDS = 300
 _CLOCK_SKEW_SECONDS = 30
 _REQUIRED_COMPONENTS = {"@method", "@authority", "@path", "content-digest", "webhook-id"}
@@ -234,6 +232,7 @@ def _decode_secret(secret: str) -> bytes:
     except ValueError:
         raise ConfigurationError(
             "A secret starts with whsec_, but the rest is not valid base64."
+            f" To create a secret, run `{CREATE_SECRET}`."
         ) from None
 
 

@@ -46,7 +46,7 @@ class Callbacks(Resource[Mode]):
 
         Args:
             url: The HTTPS URL. It must already be running, because the server sends a challenge.
-            secret: The signing secret, of at least 32 bytes.
+            secret: The signing secret: ``whsec_`` and 32 random bytes in base64.
             projects: The projects to cover. The default is all in which the agent has the
                 callback scope.
             mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
