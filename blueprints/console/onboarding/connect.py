@@ -8,6 +8,7 @@ from flask import Blueprint, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.callbacks.commands import build_commands
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
@@ -62,6 +63,7 @@ def _render_tab(
     projects = list_granted_projects(session, agent, ScopeAction.CLAIM)
     project = request.values.get("project")
     project = project if project in projects else next(iter(projects), None)
+    may_register = project in list_granted_projects(session, agent, ScopeAction.CALLBACK)
     guides = build_guides(
         ConnectionDetails(
             url=app_state().settings.public_url,
@@ -69,9 +71,11 @@ def _render_tab(
             project=project,
             must_sign=requires_signatures(session, tenant_id),
             secret=secret,
-        )
+        ),
+        build_commands(None if project == agent.default_project else project),
     )
-    client, new = request.values.get("client"), request.args.get("new")
+    client = request.values.get("client", "callback" if may_register else None)
+    new = request.args.get("new")
     return render_agent_page(
         session,
         inbox,
@@ -83,6 +87,7 @@ def _render_tab(
         projects=projects,
         project=project,
         has_secret=secret is not None,
+        may_register=may_register,
         is_new=new == "agent",
         allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),
     )

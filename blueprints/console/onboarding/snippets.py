@@ -9,6 +9,8 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from blueprints.console.callbacks.commands import CallbackCommands
+
 SECRET_PLACEHOLDER = "YOUR_CLIENT_SECRET"
 
 
@@ -133,7 +135,7 @@ def format_environment(
     )
 
 
-def build_guides(details: ConnectionDetails) -> list[Guide]:
+def build_guides(details: ConnectionDetails, callback: CallbackCommands) -> list[Guide]:
     """Return a guide for each kind of client, in the order in which the tab shows them."""
     environment = Step(
         "Set the credentials",
@@ -161,7 +163,23 @@ def build_guides(details: ConnectionDetails) -> list[Guide]:
         _build_harness_guide(details, "codex", "Codex"),
         Guide("curl", "curl", "get-started/first-event-with-curl", (environment, *curl)),
         Guide("device", "Device login", "reference/cli", (_INSTALL_PYTHON, *device)),
+        _build_callback_guide(callback, environment),
     ]
+
+
+def _build_callback_guide(commands: CallbackCommands, environment: Step) -> Guide:
+    secret = Step(
+        "Create a secret, and start your receiver with it",
+        commands.create_secret,
+        "Restante posts the agent's events to the receiver. The documentation has one to copy.",
+    )
+    register = Step(
+        "Register the receiver's URL",
+        commands.register,
+        "A tenant admin then opens the printed link and selects Approve callback.",
+    )
+    steps = (_INSTALL_PYTHON, environment, secret, register)
+    return Guide("callback", "Callback", "how-to/deliver-events-to-a-webhook", steps)
 
 
 def _build_harness_guide(details: ConnectionDetails, name: str, title: str) -> Guide:

@@ -63,3 +63,15 @@ def test_removed_agent_has_no_snippets(admin: Browser, alice: Caller) -> None:
     assert "A removed agent cannot connect" in admin.page.text
     assert admin.page.all("pre") == []
     assert admin.post(f"{base}/connect", {"csrf": admin.token()}).status_code == 404
+
+
+@pytest.mark.parametrize(("action", "selected"), [("callback", "callback"), ("read", "cli")])
+def test_callback_is_offered_and_selected_with_its_scope(
+    world: World, admin: Browser, action: str, selected: str
+) -> None:
+    agent = world.agent("acme", "packer", verbs("main", "claim", action))
+    admin.get(f"/inboxes/{agent.id}/connect")
+    assert admin.page.one("input", name="client", checked="").attributes["value"] == selected
+    text = admin.page.one("section", id="guide-callback").text
+    assert all(step in text for step in ("=whsec_", "callback register", "Approve callback"))
+    assert ("Grant the agent" in text) is (action == "read")
