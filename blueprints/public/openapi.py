@@ -29,6 +29,7 @@ from blueprints.api_common.schemas import (
     SOURCE_ID,
     Problem,
 )
+from blueprints.public.openapi_webhooks import WEBHOOK_MODELS, build_webhooks
 from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
@@ -315,7 +316,9 @@ def list_endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
 
 def _build_document(app: Flask) -> dict[str, Any]:
     entries = list_endpoints(app)
-    models: list[tuple[type[BaseModel], JsonSchemaMode]] = [(Problem, "serialization")]
+    models: list[tuple[type[BaseModel], JsonSchemaMode]] = [
+        (model, "serialization") for model in (Problem, *WEBHOOK_MODELS)
+    ]
     for _, _, endpoint in entries:
         if endpoint.body is not None:
             models.append((endpoint.body, "validation"))
@@ -342,6 +345,7 @@ def _build_document(app: Flask) -> dict[str, Any]:
         "servers": [{"url": app_state().settings.public_url}],
         "tags": [{"name": name, "description": text} for name, text in TAGS.items()],
         "paths": dict(paths),
+        "webhooks": build_webhooks(),
         "components": {
             "schemas": schemas["$defs"],
             "headers": COMPONENT_HEADERS,

@@ -11,7 +11,7 @@ import pytest
 from flask import Flask
 from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
-from orjson import dumps
+from orjson import dumps, loads
 from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
@@ -20,7 +20,9 @@ from blueprints.api_common.endpoint import find_endpoint
 from blueprints.api_common.parsing import read_body
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS
 from blueprints.api_common.problems import PROBLEM_TYPES
+from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.all_routes import PUBLIC_RULES
+from tests.blueprints.support.callbacks import run_relay_once
 
 PAGES = {
     "/",
@@ -74,7 +76,8 @@ def validator(document: dict[str, Any], schema: dict[str, Any]) -> Draft202012Va
 
 def contents(document: dict[str, Any]) -> Iterator[tuple[str, str, dict[str, Any]]]:
     """(where, media type, content) of every body and answer."""
-    for label, operation in operations(document):
+    webhooks = [(name, item["post"]) for name, item in document["webhooks"].items()]
+    for label, operation in (*operations(document), *webhooks):
         for media, content in operation.get("requestBody", {}).get("content", {}).items():
             yield f"{label} body", media, content
         for status, response in operation["responses"].items():
@@ -234,6 +237,35 @@ def test_body_defaults_appear_only_in_descriptions(document: dict[str, Any]) -> 
         assert not any("default" in field for field in schema.get("properties", {}).values()), name
     assert "Defaults to `10`." in schemas["ClaimRequest"]["properties"]["limit"]["description"]
     assert "Defaults to" not in str(schemas["UpdateProjectRequest"])
+
+
+@pytest.mark.parametrize(("mode", "name"), [("deliver", "delivery"), ("notify", "notification")])
+def test_requests_to_a_callback_match_their_webhooks(
+    document: dict[str, Any], webhook: CallbackSetup, mode: str, name: str
+) -> None:
+    callback_id = webhook.approve_new(mode=mode)
+    webhook.respond_with(200)
+    webhook.publish()
+    run_relay_once(webhook.outside)
+    webhook.does(callback_id, "test")
+    requests = webhook.outside.receiver.requests
+    for kind, request in zip(("challenge", name, "test"), requests, strict=True):
+        operation = document["webhooks"][kind]["post"]
+        head, _, body = request.decode().partition("\r\n\r\n")
+        schema = operation["requestBody"]["content"]["application/json"]["schema"]
+        validator(document, schema).validate(loads(body))
+        fields = document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]["properties"]
+        assert loads(body).keys() <= fields.keys()
+        sent = {line.partition(":")[0] for line in head.splitlines()[1:]}
+        sent -= {
+            "Host",
+            "Connection",
+            "User-Agent",
+            "Accept-Encoding",
+            "Content-Type",
+            "Content-Length",
+        }
+        assert sent == {item["name"] for item in operation["parameters"] if item["required"]}
 
 
 class Links(HTMLParser):

@@ -75,7 +75,7 @@ def test_generated_typescript_client_compiles_and_works(server: LiveServer, tmp_
     run(tmp_path, node, modules / ".bin/openapi-typescript", "openapi.json", "-o", "restante.d.ts")
     types = (tmp_path / "restante.d.ts").read_text()
     empty_objects = set(re.findall(r"(\S+)(?::| =) .*Record<string, never>", types))
-    assert empty_objects == {"EmptyRequest", "webhooks", "$defs"}
+    assert empty_objects == {"EmptyRequest", "$defs"}
 
     shutil.copy(install.HERE / "use_client.mts", tmp_path)
     options = ("--strict", "--module", "nodenext", "--target", "es2022")
