@@ -57,6 +57,7 @@ MAX_CONCURRENT_CHALLENGES = 32
 WAIT_SECONDS = 10
 """How long a registration waits for the other challenges of its process, and then of its host."""
 POLLS_PER_SECOND = 4
+_BUSY = "Too many callback challenges and tests are in progress. Retry in a few seconds."
 _REGISTER_AGAIN = "register the callback again"
 
 T = TypeVar("T")
@@ -84,6 +85,8 @@ class Challenger:
 
     def __post_init__(self) -> None:
         self._slots = FairSemaphore(MAX_CONCURRENT_CHALLENGES)
+        # A tenant's registrations all lock its row, so they queue here without a connection.
+        self._starts = FairSemaphore(MAX_CONCURRENT_CHALLENGES, get_share=lambda _: 1)
 
     @property
     def policy(self) -> Policy:
@@ -131,7 +134,7 @@ class Challenger:
                 store_result(session, agent, key.key, f"{callback_id.hex()} {reason} {deadline}")
 
         with self.acquire_slot(agent.tenant_id, agent.id, wait=WAIT_SECONDS):
-            pending = self._begin(begin)
+            pending = self._begin(agent.tenant_id, begin)
             if isinstance(pending, Callback):
                 return pending, True
             result = self._send(agent.tenant_id, pending.challenge)
@@ -144,9 +147,10 @@ class Challenger:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
         with self.acquire_slot(agent.tenant_id, agent.id):
             challenge = self._begin(
+                agent.tenant_id,
                 lambda s: manage.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
-                )
+                ),
             )
             return self.finish(agent.tenant_id, challenge, audit=audit)
 
@@ -161,7 +165,9 @@ class Challenger:
             )
 
         with self.acquire_slot(admin.tenant_id):
-            return self.finish(admin.tenant_id, self._begin(begin), audit=admin.audit)
+            return self.finish(
+                admin.tenant_id, self._begin(admin.tenant_id, begin), audit=admin.audit
+            )
 
     def change(
         self,
@@ -185,16 +191,17 @@ class Challenger:
             return pending or lock_callback(session, agent.tenant_id, hook.id)
 
         with self.acquire_slot(agent.tenant_id, agent.id):
-            pending = self._begin(begin)
+            pending = self._begin(agent.tenant_id, begin)
             if isinstance(pending, Callback):
                 return pending
             return self.finish(agent.tenant_id, pending, audit=audit)
 
-    def _begin(self, work: Callable[[Session], T]) -> T:
+    def _begin(self, tenant_id: bytes, work: Callable[[Session], T]) -> T:
         """Run the transaction that starts a challenge, and repeat it while the host is busy."""
         for _ in range(WAIT_SECONDS * POLLS_PER_SECOND):
             try:
-                return self.database.run(work)
+                with self._starts.hold(Owner(tenant_id, b""), timeout=WAIT_SECONDS, message=_BUSY):
+                    return self.database.run(work)
             except host_limit.HostBusy:
                 self.sleep(1 / POLLS_PER_SECOND)
         raise RateLimited(
@@ -291,8 +298,7 @@ class Challenger:
         self, tenant_id: bytes, member: bytes = b"", *, wait: float = 0
     ) -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
-        message = "Too many callback challenges and tests are in progress. Retry in a few seconds."
-        return self._slots.hold(Owner(tenant_id, member), timeout=wait, message=message)
+        return self._slots.hold(Owner(tenant_id, member), timeout=wait, message=_BUSY)
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""
