@@ -31,6 +31,7 @@ from restante.callbacks.headers import MAX_HEADERS
 from restante.callbacks.monitoring.attempts import list_own_attempts
 from restante.callbacks.registration import manage
 from restante.callbacks.registration.challenger import RegistrationKey
+from restante.callbacks.secrets import CREATE_SECRET
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.ids import Prefix, parse_id
@@ -66,8 +67,8 @@ class CreateCallbackRequest(RequestModel):
 
     url: str = Field(description="The HTTPS URL that the server posts to.")
     secret: str = Field(
-        description="The secret for signing deliveries and verifying the challenge. It must have "
-        "at least 32 bytes. A secret that starts with `whsec_` is decoded as base64."
+        description="The secret for signing deliveries and verifying the challenge. "
+        f"Create one with `{CREATE_SECRET}`."
     )
     mode: Literal["notify", "deliver"] = Field(
         description="`notify` sends a notification when events are available. `deliver` claims "
@@ -136,8 +137,13 @@ def check_callback_url(
     "HMAC-SHA256(secret, challenge) in lowercase hex.\n\n"
     "If the challenge passes, the callback waits for an administrator's approval. If it fails, "
     "the server saves the callback and returns 422 `challenge-failed`. Retry the challenge, or "
-    "register again, which replaces a callback that never passed. "
-    "The server sends at most 10 challenges per hour to one host.",
+    "register again. A new URL replaces the callbacks that never passed.\n\n"
+    "Registering the same URL again updates its callback and keeps the ID. Only a new `mode` or "
+    "other `projects` need approval again. A new `secret` starts a rotation. Omitted limits and "
+    "headers keep their values. If the challenge fails, a callback that has passed before is "
+    "unchanged. A registration never ends a suspension or a rejection.\n\n"
+    "After a host has failed 10 challenges of unapproved callbacks within an hour, further ones "
+    "return 429.",
     examples={
         "basic": _CREATE_EXAMPLE,
         "all fields": {
@@ -162,8 +168,8 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
         _check_url_and_audit(call, body.url),
         CallbackMode(body.mode),
         projects,
-        body.max_in_flight or manage.DEFAULT_IN_FLIGHT,
-        body.timeout_seconds or manage.DEFAULT_TIMEOUT_SECONDS,
+        body.max_in_flight,
+        body.timeout_seconds,
         body.headers,
     )
     header_value = idempotency_key(call.http_request)
@@ -263,10 +269,7 @@ class UpdateCallbackRequest(RequestModel):
 class RotateCallbackSecretRequest(RequestModel):
     """The callback's new secret."""
 
-    secret: str = Field(
-        description="The new secret. It must have at least 32 bytes. A secret that starts with "
-        "`whsec_` is decoded as base64."
-    )
+    secret: str = Field(description=f"The new secret. Create one with `{CREATE_SECRET}`.")
 
 
 class RotateCallbackSecretResponse(ResponseModel):
@@ -334,8 +337,8 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
             target or manage.check_callback_url(current.url, policy),
             current.mode if body.mode is None else CallbackMode(body.mode),
             projects if "projects" in body.model_fields_set else current.projects,
-            current.max_in_flight if body.max_in_flight is None else body.max_in_flight,
-            body.timeout_seconds or current.timeout_seconds,
+            body.max_in_flight,
+            body.timeout_seconds,
             body.headers,
         )
 

@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.callbacks.callbacks import lock_callback
-from restante.crypto import Encryptor
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id, parse_id
 from restante.models.callbacks import Callback, CallbackSecret
@@ -30,6 +30,7 @@ PREFIX = "whsec_"
 MIN_SECRET_BYTES = 32
 MIN_KEY_BYTES = 24  # Standard Webhooks sets this minimum for `whsec_` secrets.
 MAX_SECRET_LENGTH = 512
+CREATE_SECRET = "export RESTANTE_CALLBACK_SECRET=whsec_$(openssl rand -base64 32)"
 
 
 def decode_key(secret: str) -> bytes:
@@ -47,10 +48,7 @@ def check_secret(secret: str) -> str:
     if len(secret) > MAX_SECRET_LENGTH:
         raise _invalid_secret(f"must be at most {MAX_SECRET_LENGTH} characters long")
     if len(secret.encode()) < MIN_SECRET_BYTES:
-        raise _invalid_secret(
-            f"must be at least {MIN_SECRET_BYTES} bytes long. Generate a secret with `openssl "
-            "rand -hex 32`"
-        )
+        raise _invalid_secret(f"must be at least {MIN_SECRET_BYTES} bytes long")
     try:
         key = decode_key(secret)
     except ValueError:
@@ -67,8 +65,13 @@ def compute_challenge_response(secret: str, challenge: str) -> str:
     return hmac.new(decode_key(secret), challenge.encode(), sha256).hexdigest()
 
 
+def contains_secret(secrets: Sequence[str], secret: str) -> bool:
+    """Return whether `secret` is one of `secrets`, comparing in constant time."""
+    return any(hmac.compare_digest(secret.encode(), other.encode()) for other in secrets)
+
+
 def _invalid_secret(detail: str) -> ValidationFailed:
-    return ValidationFailed.at("/secret", detail)
+    return ValidationFailed.at("/secret", f"{detail}. To create a secret, run `{CREATE_SECRET}`")
 
 
 ENCRYPTION_PURPOSE = "callback-secrets"
@@ -84,6 +87,11 @@ class CallbackSecrets:
 
     def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
         """Store a new secret. The previous one signs for another day, and older ones are deleted."""
+        live = self.load_readable(session, callback_id, now)
+        if contains_secret(live[:1], secret):
+            return  # A repeated rotation must not end the overlap.
+        if not live:
+            delete_secrets(session, callback_id)
         secret_id = new_id()
         of_callback = CallbackSecret.callback_id == callback_id
         session.execute(
@@ -114,6 +122,13 @@ class CallbackSecrets:
         decrypt = self._encryptor.decrypt
         return [decrypt(encrypted, encryption_context(id_)).decode() for id_, encrypted in rows]
 
+    def load_readable(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
+        """Return the live secrets, or none if decryption fails, so that a new one can replace them."""
+        try:
+            return self.load_live(session, callback_id, now)
+        except DecryptionFailed:
+            return []
+
     def set_headers(self, hook: Callback, headers: Mapping[str, str]) -> None:
         """Replace the gateway headers of a new or locked callback."""
         hook.header_names, hook.headers_encrypted = tuple(sorted(headers)), None
@@ -140,17 +155,22 @@ def encryption_context(secret_id: bytes) -> str:
 KEY_BYTES = 32
 
 
+def generate_secret() -> str:
+    """Return a random secret in the Standard Webhooks format."""
+    return PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
+
+
 def rotate_secret(
     session: Session, admin: AdminCaller, public_id: str, secrets: CallbackSecrets
 ) -> tuple[str, datetime]:
-    """Generate a new secret in the Standard Webhooks format, or raise NotFound.
+    """Give a callback a new random secret, or raise NotFound.
 
     Returns:
         The secret, which is shown only once, and the time until which the previous one also signs.
     """
     admin.require(Permission.CALLBACKS_WRITE)
     hook = lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
-    secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
+    secret = generate_secret()
     now = database_now(session)
     secrets.add(session, hook.id, secret, now=now)
     admin.record(session, Action.CALLBACK_SECRET, hook.public_id)

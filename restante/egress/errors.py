@@ -59,3 +59,7 @@ class CallFailed(RestanteError):
         self.note = note
         self.was_sent = False
         """Whether the remote server may have received the request."""
+
+
+class TunnelRefused(CallFailed):
+    """The outbound request failed at the forward proxy."""

@@ -47,7 +47,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Callback.manual_limit_resets_at: HOUR.total_seconds(),
     Callback.retry_at: MAX_DELAY_SECONDS,
     Callback.timed_out_at: 0,
-    CallbackChallenge.sent_at: 0,
+    CallbackChallenge.sent_at: 60,
     CommitMark.marked_at: 0,
     DeviceAuthorization.polled_at: 0,
     FailedAttempt.window_started_at: 0,

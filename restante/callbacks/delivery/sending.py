@@ -77,7 +77,11 @@ def send_signed(
         was_sent = isinstance(error, CallFailed) and error.was_sent
         cause = classify_egress_error(error)
         return Reply(None, egress.clock() - started, cause, was_sent, request_headers=headers)
-    text = hide_values(response.body.decode(errors="replace"), message.gateway_headers)
+    text = hide_values(
+        response.body.decode(errors="replace"),
+        message.gateway_headers,
+        is_cut_off=response.truncated,
+    )
     reported = reader.read(response) if reader and OUTCOME_HEADER in response.headers else None
     if reported and isinstance(reported.settlement, Ack) and not response.ok:
         reported = None  # An error status never completes an event.

@@ -12,6 +12,8 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
+from typing import TypeVar
 
 from sqlalchemy.orm import Session
 
@@ -24,18 +26,17 @@ from restante.callbacks.challenge import (
     ChallengeFailure,
     check_response,
 )
-from restante.callbacks.registration import approval, manage, refusals
+from restante.callbacks.registration import approval, host_limit, manage, refusals
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, Purpose, check_url
 from restante.egress.url import parse_url
-from restante.errors import ChallengeFailed, IdempotencyInFlight
+from restante.errors import ChallengeFailed, IdempotencyInFlight, RateLimited
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
 from restante.models.callbacks import (
     AddressClass,
     Callback,
-    CallbackStatus,
     NetworkCause,
     VerifiedEndpoint,
 )
@@ -51,10 +52,16 @@ UNREACHABLE_SECONDS = 5.5
 """Every network failure is reported after this time, so that timing does not reveal its cause."""
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
+WAIT_SECONDS = 10
+"""How long a registration waits for the other challenges of its process, and then of its host."""
+POLLS_PER_SECOND = 4
+_BUSY = "Too many callback challenges and tests are in progress. Retry in a few seconds."
+_REGISTER_AGAIN = "register the callback again"
 
 _WRONG_ANSWERS = frozenset({400, 409, 410, 413, 422})
 """Any other error status can come from a proxy whose endpoint is down."""
 
+T = TypeVar("T")
 Sleep = Callable[[float], None]
 
 
@@ -79,6 +86,8 @@ class Challenger:
 
     def __post_init__(self) -> None:
         self._slots = FairSemaphore(MAX_CONCURRENT_CHALLENGES)
+        # A tenant's registrations all lock its row, so they queue here without a connection.
+        self._starts = FairSemaphore(MAX_CONCURRENT_CHALLENGES, get_share=lambda _: 1)
 
     @property
     def policy(self) -> Policy:
@@ -94,41 +103,55 @@ class Challenger:
         audit: AuditContext,
         key: RegistrationKey | None = None,
     ) -> tuple[Callback, bool]:
-        """Register a callback and challenge it.
+        """Challenge a URL, and create or update the agent's callback for it.
 
         Returns:
-            The callback, and whether an earlier request with the same idempotency key created it.
+            The callback, and whether this replays a request with the same idempotency key.
 
         Raises:
-            ChallengeFailed: The challenge failed. The callback exists and can be challenged again.
+            ChallengeFailed: The challenge failed. See `manage.finish_registration`.
             CallbackConflict, RateLimited, ValidationFailed: See `manage.register`.
         """
 
-        def begin(session: Session) -> Challenge | Callback:
-            if key is not None:
-                stored_id = replay_or_reserve(session, agent, key.key, key.request_hash)
-                if stored_id is not None:
-                    return _replay_registration(session, agent, stored_id)
+        def begin(session: Session) -> manage.Registration | Callback:
+            if key and (stored := replay_or_reserve(session, agent, key.key, key.request_hash)):
+                return _replay_registration(session, agent, *stored.split())
             pending = manage.register(
                 session, agent, self.secrets, config, secret=secret, audit=audit
             )
-            if key is not None:
-                store_result(session, agent, key.key, pending.callback_id.hex())
+            deadline = pending.challenge.ends_at.isoformat()
+            store(session, pending.challenge.callback_id, ChallengeFailure.UNREACHABLE, deadline)
             return pending
 
-        with self.acquire_slot(agent.tenant_id, agent.id):
-            pending = self.database.run(begin)
+        def end(session: Session, pending: manage.Registration) -> tuple[Callback, str | None]:
+            hook, reason = manage.finish_registration(
+                session, agent, self.secrets, pending, result, audit=audit
+            )
+            store(session, hook.id, reason or "")
+            return hook, reason
+
+        def store(session: Session, callback_id: bytes, reason: str, deadline: str = "") -> None:
+            if key is not None:
+                store_result(session, agent, key.key, f"{callback_id.hex()} {reason} {deadline}")
+
+        with self.acquire_slot(agent.tenant_id, agent.id, wait=WAIT_SECONDS):
+            pending = self._begin(agent.tenant_id, begin)
             if isinstance(pending, Callback):
                 return pending, True
-            return self.finish(agent.tenant_id, pending, audit=audit), False
+            result = self._send(agent.tenant_id, pending.challenge)
+            hook, reason = self.database.run(lambda s: end(s, pending))
+        if reason is not None:
+            raise _challenge_error(hook, reason, result.detail, _REGISTER_AGAIN)
+        return hook, False
 
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
         with self.acquire_slot(agent.tenant_id, agent.id):
-            challenge = self.database.run(
+            challenge = self._begin(
+                agent.tenant_id,
                 lambda s: manage.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
-                )
+                ),
             )
             return self.finish(agent.tenant_id, challenge, audit=audit)
 
@@ -143,7 +166,9 @@ class Challenger:
             )
 
         with self.acquire_slot(admin.tenant_id):
-            return self.finish(admin.tenant_id, self.database.run(begin), audit=admin.audit)
+            return self.finish(
+                admin.tenant_id, self._begin(admin.tenant_id, begin), audit=admin.audit
+            )
 
     def change(
         self,
@@ -167,22 +192,44 @@ class Challenger:
             return pending or lock_callback(session, agent.tenant_id, hook.id)
 
         with self.acquire_slot(agent.tenant_id, agent.id):
-            pending = self.database.run(begin)
+            pending = self._begin(agent.tenant_id, begin)
             if isinstance(pending, Callback):
                 return pending
             return self.finish(agent.tenant_id, pending, audit=audit)
 
-    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
-        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
+    def _begin(self, tenant_id: bytes, work: Callable[[Session], T]) -> T:
+        """Run the transaction that starts a challenge, and repeat it while the host is busy."""
+        for _ in range(WAIT_SECONDS * POLLS_PER_SECOND):
+            try:
+                with self._starts.hold(Owner(tenant_id, b""), timeout=WAIT_SECONDS, message=_BUSY):
+                    return self.database.run(work)
+            except host_limit.HostBusy:
+                self.sleep(1 / POLLS_PER_SECOND)
+        raise RateLimited(
+            "The callback's host is still answering other challenges. Retry in a few seconds.",
+            retry_after_seconds=2,
+        )
+
+    def _send(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
+        """Send a challenge, and count its result even if the callback has changed since."""
         started = self.clock()
         result = self.post(tenant_id, challenge)
         if result.reason is ChallengeFailure.UNREACHABLE and result.detail is None:
             self.pad_failure_time(started)
+        has_passed = result.reason is None
+        self.database.run(lambda s: host_limit.count_result(s, challenge, has_passed=has_passed))
+        return result
+
+    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
+        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
+        result = self._send(tenant_id, challenge)
         hook = self.database.run(
             lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
         )
         if hook.challenge_reason is not None:
-            raise _challenge_error(hook)
+            raise _challenge_error(
+                hook, hook.challenge_reason, result.detail, "retry the challenge"
+            )
         return hook
 
     def post(
@@ -251,10 +298,11 @@ class Challenger:
             reason = ChallengeFailure.UNREACHABLE
             raise ChallengeFailed(refusals.FAILURE_MESSAGES[reason], reason=reason.value) from None
 
-    def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
+    def acquire_slot(
+        self, tenant_id: bytes, member: bytes = b"", *, wait: float = 0
+    ) -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
-        message = "Too many callback challenges and tests are in progress. Retry in a few seconds."
-        return self._slots.hold(Owner(tenant_id, member), timeout=0, message=message)
+        return self._slots.hold(Owner(tenant_id, member), timeout=wait, message=_BUSY)
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""
@@ -292,23 +340,18 @@ def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> Ver
     )
 
 
-def _replay_registration(session: Session, agent: Principal, stored_id: str) -> Callback:
-    """Return the callback that an earlier request with the same idempotency key created."""
+def _replay_registration(
+    session: Session, agent: Principal, stored_id: str, reason: str = "", deadline: str = ""
+) -> Callback:
+    """Repeat the result of a registration. It has a `deadline` until its challenge has ended."""
     hook = lock_callback(session, agent.tenant_id, bytes.fromhex(stored_id), agent_id=agent.id)
-    if hook.status is not CallbackStatus.CHALLENGE_FAILED:
-        return hook
-    ends_at = hook.challenge_ends_at
-    if ends_at is not None and database_now(session) < ends_at:
+    if deadline and database_now(session) < datetime.fromisoformat(deadline):
         raise IdempotencyInFlight
-    raise _challenge_error(hook)
+    if reason:
+        raise _challenge_error(hook, reason, None, f"{_REGISTER_AGAIN} with a new Idempotency-Key")
+    return hook
 
 
-def _challenge_error(hook: Callback) -> ChallengeFailed:
-    reason = hook.challenge_reason or ChallengeFailure.UNREACHABLE.value
-    message = hook.challenge_detail or refusals.FAILURE_MESSAGES[ChallengeFailure(reason)]
-    next_step = "retry the challenge" if hook.has_ever_passed else "register the callback again"
-    return ChallengeFailed(
-        f"{message} Then {next_step}.",
-        reason=reason,
-        callback_id=hook.public_id,
-    )
+def _challenge_error(hook: Callback, reason: str, detail: str | None, step: str) -> ChallengeFailed:
+    message = detail or refusals.FAILURE_MESSAGES[ChallengeFailure(reason)]
+    return ChallengeFailed(f"{message} Then {step}.", reason=reason, callback_id=hook.public_id)

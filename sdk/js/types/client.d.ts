@@ -350,7 +350,7 @@ export class Client {
 
   /** The URLs to which the server posts this agent's events. Pass `project` if the callback scope is not in the default project. */
   readonly callbacks: {
-    /** Register a running HTTPS endpoint, with a secret of at least 32 bytes. It gets events once an admin approves it. */
+    /** Register a running HTTPS endpoint, with its `whsec_` secret. It gets events once an admin approves it. */
     create(url: string, secret: string, options?: Idempotent & {
       /** Default: all projects in which the agent has the callback scope. */
       projects?: string[];
@@ -363,8 +363,8 @@ export class Client {
     }): Promise<wire.Callback>;
     /** Return the agent's callbacks. */
     list(options?: { project?: string }): Promise<wire.Callback[]>;
-    /** Change a callback's timeout or replace its headers, which needs no new approval. Throws NotFound. */
-    update(callbackId: string, options: { project?: string; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
+    /** Change a callback's limits or replace its headers, which needs no new approval. Throws NotFound. */
+    update(callbackId: string, options: { project?: string; maxInFlight?: number; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
     /** Remove a callback. Throws NotFound. */
     delete(callbackId: string, options?: { project?: string }): Promise<wire.DeleteCallbackResponse>;
   };

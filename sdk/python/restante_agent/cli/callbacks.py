@@ -13,11 +13,15 @@ from restante_agent.cli.options import Connection, option_with_default, pass_con
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import parse_headers
-from restante_agent.types import Callback
 
 _TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
 project_option = click.option(
     "--project", help="Needed only if the agent's callback scope is not in its default project."
+)
+max_in_flight_option = click.option(
+    "--max-in-flight",
+    type=int,
+    help="Most requests that the endpoint gets at once, from 1 to 1000. A new callback has 10.",
 )
 timeout_option = click.option(
     "--timeout",
@@ -52,6 +56,7 @@ def callback() -> None:
     help="File whose first line is the secret with which the endpoint verifies deliveries."
     f" Default: {SECRET_VARIABLE}.",
 )
+@max_in_flight_option
 @timeout_option
 @headers_option
 @option_with_default(
@@ -71,6 +76,8 @@ def register_callback(
     """Register a callback. A tenant admin must then approve it.
 
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
+    Repeating the command keeps the callback's ID. Only a new mode or other projects need approval
+    again.
     """
     secret = _read_secret(signing_secret_file)
     headers = _read_headers(headers_file)
@@ -78,32 +85,10 @@ def register_callback(
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
-    if created.status != "pending_approval":
-        return
-    notes = _remove_duplicates(connection, created, next(iter(options["projects"]), None))
-    if not connection.as_json:
+    action = {"pending_approval": "approve", "suspended": "resume"}.get(created.status)
+    if action and not connection.as_json:
         page = f"{connection.client.session.base_url}/callbacks/{created.callback_id}"
-        for line in (*notes, f"Next, a tenant admin must approve it at {page}"):
-            print_text(line)
-
-
-def _remove_duplicates(connection: Connection, created: Callback, project: str | None) -> list[str]:
-    """Remove earlier requests to approve the same callback. Return a note on each duplicate."""
-    callbacks, notes = connection.client.callbacks, []
-    for other in callbacks.list(project=project):
-        if other.callback_id == created.callback_id:
-            break  # The list is oldest first.
-        if (other.url, other.mode, other.projects) != (created.url, created.mode, created.projects):
-            continue
-        if other.status == "pending_approval":
-            callbacks.delete(other.callback_id, project=project)
-            notes.append(f"It replaces {other.callback_id}, which was not approved yet.")
-        elif other.status == "active":
-            notes.append(
-                f"{other.callback_id} is already active for this URL, so remove one of the two."
-                " To change its timeout or headers, use `restante-agent callback update`."
-            )
-    return notes
+        print_text(f"Next, a tenant admin must {action} it at {page}")
 
 
 def _read_headers(file: TextIO | None) -> dict[str, str] | None:
@@ -134,6 +119,7 @@ def list_callbacks(connection: Connection, project: str | None) -> None:
 @callback.command("update")
 @click.argument("callback_id")
 @project_option
+@max_in_flight_option
 @timeout_option
 @headers_option
 @pass_connection
@@ -141,17 +127,16 @@ def update_callback(
     connection: Connection,
     callback_id: str,
     project: str | None,
-    timeout_seconds: int | None,
     headers_file: TextIO | None,
+    **limits: int | None,
 ) -> None:
-    """Change a callback's timeout or headers. It stays approved."""
-    if timeout_seconds is None and headers_file is None:
-        raise click.UsageError("There is nothing to change. Pass --timeout or --headers-file.")
+    """Change a callback's limits or headers. It stays approved."""
+    if set(limits.values()) == {None} and headers_file is None:
+        raise click.UsageError(
+            "There is nothing to change. Pass --max-in-flight, --timeout or --headers-file."
+        )
     updated = connection.client.callbacks.update(
-        callback_id,
-        project=project,
-        timeout_seconds=timeout_seconds,
-        headers=_read_headers(headers_file),
+        callback_id, project=project, headers=_read_headers(headers_file), **limits
     )
     connection.print_result(updated.raw, f"Updated {callback_id}.")
 

@@ -41,9 +41,12 @@ class Callbacks(Resource[Mode]):
     ) -> Call[Callback]:
         """Register a callback. It receives events after a tenant admin has approved it.
 
+        Registering the same URL again updates its callback. Only a new mode or other projects need
+        approval again.
+
         Args:
             url: The HTTPS URL. It must already be running, because the server sends a challenge.
-            secret: The signing secret, of at least 32 bytes.
+            secret: The signing secret: ``whsec_`` and 32 random bytes in base64.
             projects: The projects to cover. The default is all in which the agent has the
                 callback scope.
             mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
@@ -86,16 +89,19 @@ class Callbacks(Resource[Mode]):
         callback_id: str,
         *,
         project: str | None = None,
+        max_in_flight: int | None = None,
         timeout_seconds: int | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Call[Callback]:
-        """Change a callback's timeout or replace its headers, which needs no new approval.
+        """Change a callback's limits or replace its headers, which needs no new approval.
 
         `project` is as for `list`. Raises NotFound or ValidationFailed.
         """
         path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
         body = build_body(
-            timeout_seconds=timeout_seconds, headers=None if headers is None else dict(headers)
+            max_in_flight=max_in_flight,
+            timeout_seconds=timeout_seconds,
+            headers=None if headers is None else dict(headers),
         )
         request = Request(method="PATCH", path=path, body=body)
         return Call(_with_callback_scope(request, project), build_parser(Callback))

@@ -144,8 +144,12 @@ def test_retry_now_leaves_a_running_lease_alone(webhook: CallbackSetup) -> None:
     assert run(lambda s: is_current(s, lease))
 
 
-def test_sdk_passes_an_event_with_the_test_type_to_the_handler(webhook: CallbackSetup) -> None:
+def test_sdk_passes_an_event_with_the_test_type_to_the_handler(
+    webhook: CallbackSetup, monkeypatch: pytest.MonkeyPatch
+) -> None:
     webhook.approve_new()
+    # An older version accepted this type, and its events may still be waiting.
+    monkeypatch.setattr("restante.inbox.publishing.provenance.SERVER_TYPES", ())
     webhook.publish(type="callback_test")
     webhook.respond_with(204)
     deliver_once(webhook.outside)
