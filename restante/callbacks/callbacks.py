@@ -35,44 +35,24 @@ class CallbackTransition(StrEnum):
     REMOVE = "remove"
 
 
-_NOT_REMOVED = tuple(status for status in CallbackStatus if status is not CallbackStatus.REMOVED)
+_FAILED, _PENDING_APPROVAL = CallbackStatus.CHALLENGE_FAILED, CallbackStatus.PENDING_APPROVAL
+_UNAPPROVED = (_FAILED, _PENDING_APPROVAL)
+_APPROVED = (CallbackStatus.ACTIVE, CallbackStatus.SUSPENDED)
+_NOT_REMOVED = (*_UNAPPROVED, *_APPROVED, CallbackStatus.REJECTED)
+# A challenge leaves an approved callback as it is. Three wrong answers within an hour suspend it.
+_UNCHANGED = {status: status for status in _APPROVED}
 
-STATUS_TRANSITIONS: Mapping[tuple[CallbackStatus, CallbackTransition], CallbackStatus] = {
-    (
-        CallbackStatus.CHALLENGE_FAILED,
-        CallbackTransition.CHALLENGE_PASSED,
-    ): CallbackStatus.PENDING_APPROVAL,
-    (
-        CallbackStatus.CHALLENGE_FAILED,
-        CallbackTransition.CHALLENGE_FAILED,
-    ): CallbackStatus.CHALLENGE_FAILED,
-    (CallbackStatus.CHALLENGE_FAILED, CallbackTransition.REJECT): CallbackStatus.REJECTED,
-    (
-        CallbackStatus.PENDING_APPROVAL,
-        CallbackTransition.CHALLENGE_PASSED,
-    ): CallbackStatus.PENDING_APPROVAL,
-    (
-        CallbackStatus.PENDING_APPROVAL,
-        CallbackTransition.CHALLENGE_FAILED,
-    ): CallbackStatus.CHALLENGE_FAILED,
-    (CallbackStatus.PENDING_APPROVAL, CallbackTransition.APPROVE): CallbackStatus.ACTIVE,
-    (CallbackStatus.PENDING_APPROVAL, CallbackTransition.REJECT): CallbackStatus.REJECTED,
-    # A failed challenge leaves a callback active. Three wrong answers within an hour suspend it.
-    (CallbackStatus.ACTIVE, CallbackTransition.CHALLENGE_PASSED): CallbackStatus.ACTIVE,
-    (CallbackStatus.ACTIVE, CallbackTransition.CHALLENGE_FAILED): CallbackStatus.ACTIVE,
-    (CallbackStatus.ACTIVE, CallbackTransition.SUSPEND): CallbackStatus.SUSPENDED,
-    (CallbackStatus.ACTIVE, CallbackTransition.REJECT): CallbackStatus.REJECTED,
-    (CallbackStatus.SUSPENDED, CallbackTransition.CHALLENGE_PASSED): CallbackStatus.SUSPENDED,
-    (CallbackStatus.SUSPENDED, CallbackTransition.CHALLENGE_FAILED): CallbackStatus.SUSPENDED,
-    (CallbackStatus.SUSPENDED, CallbackTransition.RESUME): CallbackStatus.ACTIVE,
-    (CallbackStatus.SUSPENDED, CallbackTransition.REJECT): CallbackStatus.REJECTED,
-    **{
-        (status, CallbackTransition.CHANGE): CallbackStatus.CHALLENGE_FAILED
-        for status in _NOT_REMOVED
-    },
-    **{(status, CallbackTransition.REMOVE): CallbackStatus.REMOVED for status in _NOT_REMOVED},
+STATUS_TRANSITIONS: Mapping[CallbackTransition, Mapping[CallbackStatus, CallbackStatus]] = {
+    CallbackTransition.CHALLENGE_PASSED: dict.fromkeys(_UNAPPROVED, _PENDING_APPROVAL) | _UNCHANGED,
+    CallbackTransition.CHALLENGE_FAILED: dict.fromkeys(_UNAPPROVED, _FAILED) | _UNCHANGED,
+    CallbackTransition.CHANGE: dict.fromkeys(_NOT_REMOVED, _FAILED),
+    CallbackTransition.APPROVE: {_PENDING_APPROVAL: CallbackStatus.ACTIVE},
+    CallbackTransition.REJECT: dict.fromkeys((*_UNAPPROVED, *_APPROVED), CallbackStatus.REJECTED),
+    CallbackTransition.SUSPEND: {CallbackStatus.ACTIVE: CallbackStatus.SUSPENDED},
+    CallbackTransition.RESUME: {CallbackStatus.SUSPENDED: CallbackStatus.ACTIVE},
+    CallbackTransition.REMOVE: dict.fromkeys(_NOT_REMOVED, CallbackStatus.REMOVED),
 }
-"""The allowed transitions. A callback starts as `challenge_failed`, and `removed` is final."""
+"""The new status for each transition and old status. A callback starts as `challenge_failed`."""
 
 
 _PAST_PARTICIPLES: Mapping[CallbackTransition, str] = {
@@ -100,7 +80,7 @@ _REMEDIES: Mapping[CallbackStatus, str] = {
 
 def explain_invalid_transition(status: CallbackStatus, transition: CallbackTransition) -> str:
     """Explain why a transition is not allowed from `status`, and what can be done instead."""
-    sources = " or ".join(source for source, other in STATUS_TRANSITIONS if other is transition)
+    sources = " or ".join(STATUS_TRANSITIONS[transition])
     return (
         f"The callback cannot be {_PAST_PARTICIPLES[transition]}, because its status is {status}. "
         f"This action requires the status {sources}. {_REMEDIES[status]}"
@@ -109,7 +89,7 @@ def explain_invalid_transition(status: CallbackStatus, transition: CallbackTrans
 
 def status_after(hook: Callback, transition: CallbackTransition) -> CallbackStatus:
     """Return the status after a transition, or raise CallbackConflict if it is not allowed."""
-    status = STATUS_TRANSITIONS.get((hook.status, transition))
+    status = STATUS_TRANSITIONS[transition].get(hook.status)
     if status is None:
         raise CallbackConflict(
             explain_invalid_transition(hook.status, transition), callback_status=hook.status

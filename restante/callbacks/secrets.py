@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from hashlib import sha256
 
 import orjson
-from sqlalchemy import delete, select, update
+from sqlalchemy import bindparam, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -113,12 +113,7 @@ class CallbackSecrets:
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
-        until = CallbackSecret.signs_until
-        rows = session.execute(
-            select(CallbackSecret.secret_id, CallbackSecret.secret_encrypted)
-            .where(CallbackSecret.callback_id == callback_id, until.is_(None) | (until > now))
-            .order_by(until.is_not(None), CallbackSecret.secret_id.desc())
-        )
+        rows = session.execute(_LIVE, {"callback": callback_id, "now": now})
         decrypt = self._encryptor.decrypt
         return [decrypt(encrypted, encryption_context(id_)).decode() for id_, encrypted in rows]
 
@@ -175,3 +170,11 @@ def rotate_secret(
     secrets.add(session, hook.id, secret, now=now)
     admin.record(session, Action.CALLBACK_SECRET, hook.public_id)
     return secret, now + ROTATION_OVERLAP
+
+
+_LIVE = (
+    select(CallbackSecret.secret_id, CallbackSecret.secret_encrypted)
+    .where(CallbackSecret.callback_id == bindparam("callback"))
+    .where(CallbackSecret.signs_until.is_(None) | (CallbackSecret.signs_until > bindparam("now")))
+    .order_by(CallbackSecret.signs_until.is_not(None), CallbackSecret.secret_id.desc())
+)

@@ -10,9 +10,7 @@ from sqlalchemy.orm import Session
 from restante.callbacks import callbacks
 from restante.callbacks.access import load_active_agents
 from restante.inbox.state.reports import SERVER_PRODUCER, append_before_commit, build_server_event
-from restante.models.callbacks import (
-    Callback,
-)
+from restante.models.callbacks import Callback
 from restante.permissions.principal import CachedProject
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp

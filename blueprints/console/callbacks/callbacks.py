@@ -214,7 +214,7 @@ def send_test_delivery(callback_id: str) -> Response:
         test = prepare_test(
             session, admin, callback_id, state.webhook_keys, state.challenger.secrets
         )
-        forms.save_result(session, test.message_id)
+        forms.save_result(session, test.message.message_id)
         return test
 
     try:
@@ -225,7 +225,9 @@ def send_test_delivery(callback_id: str) -> Response:
             send_test(state.database, state.challenger.egress, test)
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
-    return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id), 303)
+    return redirect(
+        url_for("console.callback_attempts.show", attempt_id=test.message.message_id), 303
+    )
 
 
 def _redirect_to_earlier_test(session: Session, callback_id: str, attempt_id: str) -> Response:

@@ -15,11 +15,7 @@ from restante.callbacks.delivery.requests import Request
 from restante.ids import new_id
 from restante.inbox.events.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
-from restante.models.callbacks import (
-    Callback,
-    CallbackAttempt,
-    DeliveryOutcome,
-)
+from restante.models.callbacks import Callback, CallbackAttempt, DeliveryOutcome
 from restante.storage.loading import insert_many
 
 _STORED_HEADERS = frozenset(

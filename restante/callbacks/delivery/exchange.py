@@ -25,7 +25,7 @@ from restante.callbacks.delivery.attempt_log import record_attempts
 from restante.callbacks.delivery.requests import HeldEvent, Request
 from restante.callbacks.delivery.rules import Effect
 from restante.callbacks.delivery.scheduler import CallbackLease
-from restante.callbacks.delivery.signing import Message, WebhookKeys
+from restante.callbacks.delivery.signing import Message, build_message
 from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.suspension import suspend
 from restante.ids import Prefix, parse_id
@@ -63,7 +63,7 @@ class Exchange:
     """One turn of a delivery loop.
 
     Attributes:
-        requests: Copies of the finished and the open requests, oldest first.
+        requests: The finished and the open requests, oldest first. No thread changes them.
         allowance: The most requests that this process lets the callback start now.
     """
 
@@ -77,10 +77,8 @@ class Exchange:
         """Run the exchange. It ends the lease if no request is open afterwards."""
         hook, now = scheduler.find_leased_callback(session, self.lease), database_now(session)
         finished = [request for request in self.requests if request.is_finished]
-        lease_end, interval = (
-            now + scheduler.LEASE_DURATION,
-            scheduler.LEASE_DURATION / RENEWALS_PER_LEASE,
-        )
+        lease_end = now + scheduler.LEASE_DURATION
+        interval = scheduler.LEASE_DURATION / RENEWALS_PER_LEASE
         renews = hook is None or not_null(hook.due_at) <= lease_end - interval
         settled_ids = settling.settle_requests(session, self.requests if renews else finished, now)
         step = NextStep()
@@ -112,7 +110,7 @@ class Exchange:
         if agent is None or not list_callback_projects(agent, hook):
             return NextStep(is_full=False)
         if hook.is_paused:
-            return NextStep([Request(self._build_message(session, hook), agent)])
+            return NextStep([Request(build_message(session, hook, self.keys, self.secrets), agent)])
         if hook.mode is CallbackMode.NOTIFY:
             return NextStep(self._build_notification(session, hook, agent, now))
         room = min(self.allowance, hook.request_limit - len(still_open))
@@ -136,7 +134,7 @@ class Exchange:
         )
         claimed, requests = claim(session, agent, options), []
         if claimed.events:
-            message = self._build_message(session, hook)
+            message = build_message(session, hook, self.keys, self.secrets)
             requests = [_build_delivery(message, agent, body) for body in claimed.events]
         if len(requests) == room:
             return NextStep(requests)
@@ -153,21 +151,11 @@ class Exchange:
             return []
         notice = {"type": "inbox_updated", "agent_id": agent.public_id, "cursor_hint": head}
         message = replace(
-            self._build_message(session, hook),
+            build_message(session, hook, self.keys, self.secrets),
             message_id=f"{hook.public_id}_{self.lease.generation}",
             body=orjson.dumps(notice),
         )
         return [Request(message, agent, cursor=head)]
-
-    def _build_message(self, session: Session, hook: Callback) -> Message:
-        """Return an empty message with the callback's current keys and settings."""
-        now = database_now(session)
-        kid, key = self.keys.get_signing_key(session, now)
-        signer = WebhookKeys(kid, key, self.secrets.load_live(session, hook.id, now))
-        headers = self.secrets.read_headers(hook)
-        return Message(
-            "", b"", signer, now, timeout_seconds=hook.timeout_seconds, gateway_headers=headers
-        )
 
     def _save(self, session: Session, hook: Callback) -> None:
         if not scheduler.is_current(session, self.lease, locked=True):

@@ -9,7 +9,7 @@ import hmac
 import secrets
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import dataclass, field
 from datetime import datetime
 from hashlib import sha256
 from typing import Any
@@ -17,11 +17,14 @@ from typing import Any
 import http_sf
 from http_sf.innerlist import ser_innerlist
 from joserfc.jwk import OKPKey
+from sqlalchemy.orm import Session
 
+from restante.auth.server_keys import ServerKeys
 from restante.auth.signatures.base import Component, ParsedSignature, RawRequest, signature_base
-from restante.callbacks.secrets import decode_key
+from restante.callbacks.secrets import CallbackSecrets, decode_key
 from restante.egress.url import Target
-from restante.storage.clock import to_unix_time
+from restante.models.callbacks import Callback
+from restante.storage.clock import database_now, to_unix_time
 
 TAG = "restante-webhook"
 VALID_SECONDS = 300
@@ -45,9 +48,19 @@ class Message:
     body: bytes
     signer: WebhookKeys = field(repr=False)
     now: datetime
-    _: KW_ONLY
     timeout_seconds: int
     gateway_headers: Mapping[str, str] = field(repr=False)
+
+
+def build_message(
+    session: Session, hook: Callback, keys: ServerKeys, store: CallbackSecrets
+) -> Message:
+    """Return an empty message with the callback's current keys and settings."""
+    now = database_now(session)
+    signer = WebhookKeys(
+        *keys.get_signing_key(session, now), store.load_live(session, hook.id, now)
+    )
+    return Message("", b"", signer, now, hook.timeout_seconds, store.read_headers(hook))
 
 
 def build_signed_headers(

@@ -19,12 +19,7 @@ from restante.callbacks import callbacks
 from restante.callbacks.delivery.rules import EVENT_ERROR_STATUSES
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.timeline import load_error_codes
-from restante.models.callbacks import (
-    Callback,
-    CallbackAttempt,
-    DeliveryOutcome,
-    NetworkCause,
-)
+from restante.models.callbacks import Callback, CallbackAttempt, DeliveryOutcome, NetworkCause
 from restante.models.types import not_null
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows

@@ -7,7 +7,7 @@ policy as a delivery, but it touches no event and does not change the callback's
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 import orjson
@@ -22,7 +22,7 @@ from restante.callbacks.delivery.attempt_log import build_attempt
 from restante.callbacks.delivery.excerpts import store_excerpt
 from restante.callbacks.delivery.rules import decide_without_event
 from restante.callbacks.delivery.sending import send_signed
-from restante.callbacks.delivery.signing import Message, WebhookKeys
+from restante.callbacks.delivery.signing import Message, build_message
 from restante.callbacks.monitoring.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
@@ -42,11 +42,12 @@ REFILL_INTERVAL = timedelta(seconds=30)
 
 
 @dataclass(frozen=True, slots=True)
-class PreparedTest(Message):
+class PreparedTest:
     """A test delivery that has been counted and audited, but not sent."""
 
     callback: Callback
     attempt_id: bytes
+    message: Message
 
 
 def prepare_test(
@@ -69,8 +70,6 @@ def prepare_test(
         raise CallbackConflict("Only an approved callback can receive a test delivery.")
     now = database_now(session)
     _count_use(session, hook, now)
-    kid, key = keys.get_signing_key(session, now)
-    signer, attempt_id = WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)), new_id()
     # Unlike an event, the body has no `event_id`.
     body = {
         "type": "callback_test",
@@ -79,17 +78,14 @@ def prepare_test(
         "timestamp": format_timestamp(now),
     }
     admin.record(session, Action.CALLBACK_TEST, hook.public_id)
-    message_id = encode_id(Prefix.ATTEMPT, attempt_id)
-    return PreparedTest(
-        message_id,
-        orjson.dumps(body),
-        signer,
-        now,
-        hook,
-        attempt_id,
+    attempt_id = new_id()
+    message = replace(
+        build_message(session, hook, keys, secrets),
+        message_id=encode_id(Prefix.ATTEMPT, attempt_id),
+        body=orjson.dumps(body),
         timeout_seconds=min(hook.timeout_seconds, TEST_TIMEOUT_SECONDS),
-        gateway_headers=secrets.read_headers(hook),
     )
+    return PreparedTest(hook, attempt_id, message)
 
 
 def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
@@ -99,14 +95,14 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
         NotFound: The callback was removed in the meantime.
         CallbackConflict: The callback was changed or rejected before the request was sent.
     """
-    hook = test.callback
+    hook, message = test.callback, test.message
 
     def check_approval(session: Session) -> None:
         current = callbacks.get_callback(session, hook.tenant_id, hook.public_id)
         if not current.is_approved or current.url != hook.url:
             raise CallbackConflict("The callback changed before the test delivery was sent.")
 
-    reply = send_signed(egress, hook, test, before_send=lambda: database.run(check_approval))
+    reply = send_signed(egress, hook, message, before_send=lambda: database.run(check_approval))
 
     def store(session: Session) -> None:
         callbacks.lock_callback(session, hook.tenant_id, hook.id)

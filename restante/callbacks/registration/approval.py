@@ -189,7 +189,7 @@ def check_decision(
 
 
 def _needs_change(hook: Callback, transition: CallbackTransition) -> bool:
-    results = {status for (_, each), status in STATUS_TRANSITIONS.items() if each is transition}
+    results = STATUS_TRANSITIONS[transition].values()
     return hook.status not in results and bool(status_after(hook, transition))
 
 

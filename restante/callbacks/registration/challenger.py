@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import AuditContext
-from restante.callbacks.callbacks import CallbackTransition, get_callback, lock_callback
+from restante.callbacks.callbacks import CallbackTransition, lock_callback
 from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
     Challenge,
@@ -33,13 +33,9 @@ from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, Purpose, check_url
 from restante.egress.url import parse_url
 from restante.errors import ChallengeFailed, IdempotencyInFlight, RateLimited
+from restante.ids import Prefix, parse_id
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
-from restante.models.callbacks import (
-    AddressClass,
-    Callback,
-    NetworkCause,
-    VerifiedEndpoint,
-)
+from restante.models.callbacks import AddressClass, Callback, NetworkCause, VerifiedEndpoint
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.semaphore import FairSemaphore, Owner
@@ -146,29 +142,22 @@ class Challenger:
 
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
-        with self.acquire_slot(agent.tenant_id, agent.id):
-            challenge = self._begin(
-                agent.tenant_id,
-                lambda s: manage.restart_challenge(
-                    s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
-                ),
-            )
-            return self.finish(agent.tenant_id, challenge, audit=audit)
+
+        def begin(session: Session) -> Challenge:
+            hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+            return manage.start_challenge(session, hook, self.secrets)
+
+        return self._run(agent.tenant_id, begin, audit=audit, member=agent.id)
 
     def rechallenge_as_admin(self, admin: AdminCaller, public_id: str) -> Callback:
         """Challenge a callback again on behalf of an administrator, like `rechallenge`."""
 
         def begin(session: Session) -> Challenge:
             admin.require(Permission.CALLBACKS_WRITE)
-            hook = get_callback(session, admin.tenant_id, public_id)
-            return manage.restart_challenge(
-                session, admin.tenant_id, hook.id, self.secrets, agent_id=None
-            )
+            hook = lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
+            return manage.start_challenge(session, hook, self.secrets)
 
-        with self.acquire_slot(admin.tenant_id):
-            return self.finish(
-                admin.tenant_id, self._begin(admin.tenant_id, begin), audit=admin.audit
-            )
+        return self._run(admin.tenant_id, begin, audit=admin.audit)
 
     def change(
         self,
@@ -185,17 +174,35 @@ class Challenger:
         """
 
         def begin(session: Session) -> Challenge | Callback:
-            hook = get_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
-            pending = manage.change(
-                session, agent, hook.id, self.secrets, build_config(hook), audit=audit
-            )
-            return pending or lock_callback(session, agent.tenant_id, hook.id)
+            callback_id = parse_id(Prefix.CALLBACK, public_id)
+            hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+            config = build_config(hook)
+            needs_challenge = not config.matches(hook)
+            manage.update(session, hook, self.secrets, config, audit=audit)
+            return manage.start_challenge(session, hook, self.secrets) if needs_challenge else hook
 
-        with self.acquire_slot(agent.tenant_id, agent.id):
-            pending = self._begin(agent.tenant_id, begin)
-            if isinstance(pending, Callback):
-                return pending
-            return self.finish(agent.tenant_id, pending, audit=audit)
+        return self._run(agent.tenant_id, begin, audit=audit, member=agent.id)
+
+    def _run(
+        self,
+        tenant_id: bytes,
+        begin: Callable[[Session], Challenge | Callback],
+        *,
+        audit: AuditContext,
+        member: bytes = b"",
+    ) -> Callback:
+        """Send the challenge that `begin` starts, if any, and record it. Raises ChallengeFailed."""
+        with self.acquire_slot(tenant_id, member):
+            challenge = self._begin(tenant_id, begin)
+            if isinstance(challenge, Callback):
+                return challenge
+            result = self._send(tenant_id, challenge)
+            hook = self.database.run(
+                lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
+            )
+        if (reason := hook.challenge_reason) is not None:
+            raise _challenge_error(hook, reason, result.detail, "retry the challenge")
+        return hook
 
     def _begin(self, tenant_id: bytes, work: Callable[[Session], T]) -> T:
         """Run the transaction that starts a challenge, and repeat it while the host is busy."""
@@ -219,18 +226,6 @@ class Challenger:
         has_passed = result.reason is None
         self.database.run(lambda s: host_limit.count_result(s, challenge, has_passed=has_passed))
         return result
-
-    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
-        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
-        result = self._send(tenant_id, challenge)
-        hook = self.database.run(
-            lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
-        )
-        if hook.challenge_reason is not None:
-            raise _challenge_error(
-                hook, hook.challenge_reason, result.detail, "retry the challenge"
-            )
-        return hook
 
     def post(
         self, tenant_id: bytes, challenge: Challenge, *, keep_alive: bool = False

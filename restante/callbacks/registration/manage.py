@@ -35,12 +35,7 @@ from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, NotFound
 from restante.ids import new_id
-from restante.models.callbacks import (
-    Callback,
-    CallbackAttempt,
-    CallbackMode,
-    CallbackStatus,
-)
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackMode, CallbackStatus
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
@@ -117,7 +112,7 @@ def register(
     lock_tenant_row(session, agent.tenant_id)  # The insert locks it anyway, and it must come first.
     if (hook := _lock_by_url(session, agent, config)) is None:
         hook = _create(session, agent, secrets, config, secret=secret, audit=audit)
-        return Registration(_start_challenge(session, hook, secrets), config, config, secret)
+        return Registration(start_challenge(session, hook, secrets), config, config, secret)
     _check_not_stopped(hook, config)
     now = database_now(session)
     live = secrets.load_readable(session, hook.id, now)
@@ -158,7 +153,7 @@ def finish_registration(
     if hook.challenge_id != challenge.id:  # Otherwise this registration has just created it.
         hook.challenge_id = challenge.id
         session.flush()
-        _update(session, hook, secrets, config, audit=audit)
+        update(session, hook, secrets, config, audit=audit)
         if not contains_secret(secrets.load_readable(session, hook.id, now), pending.secret):
             if not hook.has_ever_passed:
                 delete_secrets(session, hook.id)
@@ -246,41 +241,7 @@ def _remove_unverified(session: Session, agent: Principal, now: datetime) -> lis
     return removed
 
 
-def restart_challenge(
-    session: Session,
-    tenant_id: bytes,
-    callback_id: bytes,
-    secrets: CallbackSecrets,
-    *,
-    agent_id: bytes | None,
-) -> Challenge:
-    """Start a new challenge for a callback. Raises NotFound, CallbackConflict or RateLimited."""
-    hook = callbacks.lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
-    status_after(hook, callbacks.CallbackTransition.CHALLENGE_PASSED)
-    return _start_challenge(session, hook, secrets)
-
-
-def change(
-    session: Session,
-    agent: Principal,
-    callback_id: bytes,
-    secrets: CallbackSecrets,
-    config: CallbackConfig,
-    *,
-    audit: AuditContext,
-) -> Challenge | None:
-    """Update a callback, and return a new challenge if it must be verified and approved again.
-
-    That is the case if its URL, mode or projects change. Raises NotFound, CallbackConflict,
-    RateLimited or ValidationFailed.
-    """
-    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
-    needs_challenge = not config.matches(hook)
-    _update(session, hook, secrets, config, audit=audit)
-    return _start_challenge(session, hook, secrets) if needs_challenge else None
-
-
-def _update(
+def update(
     session: Session,
     hook: Callback,
     secrets: CallbackSecrets,
@@ -288,6 +249,7 @@ def _update(
     *,
     audit: AuditContext,
 ) -> None:
+    """Configure a locked callback. A new URL, mode or list of projects ends its approval."""
     if (
         config.matches(hook)
         and config.max_in_flight in (None, hook.max_in_flight)
@@ -357,8 +319,9 @@ def describe_url_error(error: CallbackRefused) -> str:
     return f"the URL is not allowed{detail}"
 
 
-def _start_challenge(session: Session, hook: Callback, secrets: CallbackSecrets) -> Challenge:
-    """Count a new challenge against the host's limit, and make it the callback's only valid one."""
+def start_challenge(session: Session, hook: Callback, secrets: CallbackSecrets) -> Challenge:
+    """Start a locked callback's only valid challenge. Raises CallbackConflict, RateLimited or HostBusy."""
+    status_after(hook, callbacks.CallbackTransition.CHALLENGE_PASSED)
     now, headers = database_now(session), secrets.read_headers(hook)
     live = secrets.load_live(session, hook.id, now)
     challenge = new_challenge(hook.id, url=hook.url, secrets=live, now=now, headers=headers)

@@ -8,9 +8,10 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import SERVER
+from restante.callbacks.callbacks import lock_callback
 from restante.callbacks.registration.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.callbacks.registration.challenger import Challenger
-from restante.callbacks.registration.manage import restart_challenge
+from restante.callbacks.registration.manage import start_challenge
 from restante.errors import CallbackConflict, NotFound
 from restante.models.callbacks import Callback
 from restante.storage.clock import database_now
@@ -38,7 +39,7 @@ def challenge_due(challenger: Challenger, *, limit: int) -> int:
 
 def _challenge(challenger: Challenger, tenant_id: bytes, callback_id: bytes) -> None:
     run, secrets = challenger.database.run, challenger.secrets
-    challenge = run(lambda s: restart_challenge(s, tenant_id, callback_id, secrets, agent_id=None))
+    challenge = run(lambda s: start_challenge(s, lock_callback(s, tenant_id, callback_id), secrets))
     result = challenger.post(tenant_id, challenge)
     run(lambda s: record_challenge(s, tenant_id, challenge, result, audit=SERVER))
 

@@ -22,7 +22,7 @@ from blueprints.api_common.problem_texts import PROBLEM_TEXTS
 from blueprints.api_common.problems import PROBLEM_TYPES
 from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.all_routes import PUBLIC_RULES
-from tests.blueprints.support.callbacks import run_relay_once
+from tests.blueprints.support.callbacks import deliver_once
 
 PAGES = {
     "/",
@@ -246,7 +246,7 @@ def test_requests_to_a_callback_match_their_webhooks(
     callback_id = webhook.approve_new(mode=mode)
     webhook.respond_with(200)
     webhook.publish()
-    run_relay_once(webhook.outside)
+    deliver_once(webhook.outside)
     webhook.does(callback_id, "test")
     requests = webhook.outside.receiver.requests
     for kind, request in zip(("challenge", name, "test"), requests, strict=True):

@@ -50,17 +50,22 @@ def cells() -> list[tuple[CallbackStatus | None, CallbackTransition, CallbackSta
 def test_transition_leads_to_expected_status(
     status: CallbackStatus | None, step: CallbackTransition, to: CallbackStatus | None
 ) -> None:
-    assert STATUS_TRANSITIONS.get((status, step)) is to
+    assert STATUS_TRANSITIONS[step].get(status) is to
 
 
 def test_every_state_and_step_is_in_the_matrix() -> None:
     assert len(cells()) == len(CallbackStatus) * len(CallbackTransition)
-    assert set(STATUS_TRANSITIONS.values()) == set(CallbackStatus)
+    assert {to for moves in STATUS_TRANSITIONS.values() for to in moves.values()} == set(
+        CallbackStatus
+    )
 
 
 def test_only_approve_and_resume_activate_a_callback() -> None:
     entered = {
-        step for (before, step), to in STATUS_TRANSITIONS.items() if to == "active" != before
+        step
+        for step, moves in STATUS_TRANSITIONS.items()
+        for before, to in moves.items()
+        if to == "active" != before
     }
     assert entered == {CallbackTransition.APPROVE, CallbackTransition.RESUME}
 
@@ -75,7 +80,7 @@ def test_invalid_transition_message_includes_a_remedy() -> None:
         (status, step)
         for status in CallbackStatus
         for step in CallbackTransition
-        if STATUS_TRANSITIONS.get((status, step)) is None
+        if STATUS_TRANSITIONS[step].get(status) is None
     ]
     for status, step in refused:
         message = explain_invalid_transition(status, step)
