@@ -45,7 +45,8 @@ log = logging.getLogger("restante.egress")
 
 TOTAL_SECONDS = 10.0
 MAX_ADDRESSES_TRIED = 4
-MAX_ROUND_TRIP_SECONDS = 1.0
+RESET_MARGIN_SECONDS = 0.1
+"""How much longer than a round trip it can take a busy process to notice a reset."""
 MAX_OVERHEAD_BYTES = 64 * 1024
 """The number of bytes that headers and chunk framing may add to the body limit."""
 MAX_HEADERS = 100
@@ -372,7 +373,7 @@ class Egress:
                     return True
             except CallFailed as error:
                 failure = error
-            is_immediate = self.clock() - sent_at < MAX_ROUND_TRIP_SECONDS
+            is_immediate = self.clock() - sent_at < opened.connect_seconds + RESET_MARGIN_SECONDS
             if not (is_immediate and connection.was_reset(opened.connect_seconds)):
                 raise failure
         connection.close()

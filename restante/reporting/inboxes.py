@@ -83,7 +83,7 @@ class InboxOverview:
     """An agent and the contents of its inbox.
 
     Attributes:
-        has_callback: The agent has an active callback whose circuit is not open.
+        has_callback: The agent has an active callback that is not paused or slowed down.
         callback_status: `active` if any of its callbacks is, or else `suspended`,
             `pending_approval` or `challenge_failed`. None if it has no such callback.
         counts: The events in each unfinished status, up to INBOX_COUNT_CAP + 1.

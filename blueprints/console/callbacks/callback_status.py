@@ -74,6 +74,7 @@ def build_lifecycle(health: Health, now: datetime) -> list[LifecycleStep]:
         passed.append(("Challenge passed", callback.challenged_at))
     if callback.approved_at is not None:
         passed.append(("Approved", callback.approved_at))
+    passed.sort(key=lambda step: step[1])  # Challenges continue after the approval.
     usual = StepMark.HEALTHY if callback.status is CallbackStatus.ACTIVE else StepMark.NOW
     mark = {"amber": StepMark.NOW, "red": StepMark.FAILED}.get(line.tone, usual)
     if callback.status in (CallbackStatus.REJECTED, CallbackStatus.SUSPENDED):

@@ -184,7 +184,7 @@ def approve(callback_id: str) -> Response:
     sudo_label="Resume callback",
 )
 def resume(callback_id: str) -> Response:
-    """Resume a suspended callback. It is challenged first unless it has just passed a challenge."""
+    """Resume a suspended callback. It also gets a new challenge."""
     return _activate(callback_id, CallbackTransition.RESUME)
 
 

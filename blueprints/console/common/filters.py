@@ -13,6 +13,7 @@ from markupsafe import Markup, escape
 
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.error_text import clean_error, parse_error
+from restante.inbox.events.failures import ABANDONED_BY
 
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3
@@ -147,7 +148,7 @@ def consumer_label(name: str | None) -> str | None:
     kind, _, callback_id = (name or "").partition(":")
     if kind == "callback" and decode_id(Prefix.CALLBACK, callback_id):
         return f"Webhook callback {callback_id[-6:]}"
-    return name
+    return "Unanswered callback request" if name == ABANDONED_BY else name
 
 
 def plural(count: int, noun: str, plural_noun: str = "") -> str:

@@ -123,10 +123,15 @@ class Exchange:
         limit = min(room, hook.max_in_flight - held.scalar_one())
         if limit <= 0:
             return NextStep(wait_seconds=POLL_SECONDS)
+        # If deliveries keep failing while challenges pass, try other events first, as a worker does.
+        # Take turns between both ends of the queue, and go on until the callback has recovered.
+        start = self.lease.callback
+        tries_others = start.failures > 1 and start.challenge_reason is None
         options = ClaimOptions(
             projects=list_callback_projects(agent, hook),
             limit=limit,
-            probe=hook.failures > 1,  # As a worker does in an outage, try other events first.
+            probe=tries_others and bool(hook.failures or hook.reduced_limit),
+            probe_from_end=start.failures % 2 == 1,
             lease_seconds=settling.EVENT_LEASE_SECONDS,
             hold_seconds=settling.compute_hold(hook.timeout_seconds),
             consumer=consumer,
@@ -171,6 +176,7 @@ def _build_delivery(message: Message, agent: Principal, body: bytes) -> Request:
         agent.projects[fields["project"]].id,
         fields["claim_generation"],
         fields["attempts"],
+        fields["ordering_key"] is not None,
         read_traceparent(fields["traceparent"]),
     )
     return Request(replace(message, message_id=fields["event_id"], body=body), agent, event)

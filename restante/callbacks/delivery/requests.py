@@ -10,6 +10,9 @@ from restante.callbacks.delivery.signing import Message
 from restante.callbacks.registration.approval import ChallengeResult
 from restante.permissions.principal import Principal
 
+TRANSIT_SECONDS = 1.0
+"""The time that a request may need to reach its handler, whose timeout starts only then."""
+
 
 @dataclass(frozen=True, slots=True)
 class HeldEvent:
@@ -19,6 +22,7 @@ class HeldEvent:
     project_id: bytes
     generation: int
     attempt: int
+    has_ordering_key: bool
     traceparent: str | None
 
 

@@ -16,7 +16,7 @@ from restante.callbacks.challenge import new_challenge
 from restante.callbacks.delivery import rules, scheduler
 from restante.callbacks.delivery.outcomes import OutcomeReader
 from restante.callbacks.delivery.reply import Reply
-from restante.callbacks.delivery.requests import Ending, Request
+from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, Request
 from restante.callbacks.delivery.scheduler import CallbackLease
 from restante.callbacks.delivery.sending import send_signed
 from restante.callbacks.headers import hide_values
@@ -33,8 +33,6 @@ T = TypeVar("T")
 MAX_TRANSACTIONS = 4
 """The limit on concurrent transactions, which leaves database connections for other work."""
 TRANSACTION_WAIT_SECONDS = 10.0
-TRANSIT_SECONDS = 1.0
-"""The time that a request may need to reach its handler, whose timeout starts only then."""
 
 Tracing = Callable[[Callback, Request], AbstractContextManager[str | None]]
 """A hook around a delivery. It yields the W3C `traceparent` header to send, if any."""

@@ -6,6 +6,7 @@ sent again while its handler may still be working.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -16,21 +17,14 @@ from restante.accounts.throttle import refund_claims
 from restante.callbacks.delivery.outcomes import describe_invalid_outcome
 from restante.callbacks.delivery.pacing import compute_event_delay
 from restante.callbacks.delivery.reply import Reply
-from restante.callbacks.delivery.requests import Ending, HeldEvent, Request
+from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, HeldEvent, Request
 from restante.callbacks.delivery.rules import EVENT_ERROR_STATUSES, Effect
 from restante.inbox.events.delays import delay_error
-from restante.inbox.events.failures import Failure, FailureOutcome
+from restante.inbox.events.failures import NO_RESPONSE, Failure, FailureOutcome
 from restante.inbox.events.rows import select_by_event_id
 from restante.inbox.events.timeline import count_outages
-from restante.inbox.leasing.settle import (
-    Ack,
-    Release,
-    Renew,
-    SettleBatch,
-    Settled,
-    Settlement,
-    settle_batches,
-)
+from restante.inbox.leasing import settle
+from restante.inbox.leasing.settle import Abandon, Ack, Release, Renew, SettleBatch, Settlement
 from restante.inbox.state.reports import write_follow_ups
 from restante.lifecycle import State
 from restante.models.callbacks import DeliveryOutcome
@@ -71,14 +65,12 @@ def settle_requests(session: Session, requests: Sequence[Request], now: datetime
             renewals.append(SettleBatch(request.agent, [renewal]))
         settlements.append(SettleBatch(request.agent, [_build_settlement(session, request)]))
         unused_claims += ending is None or _is_outage(ending)
-    settle_batches(session, renewals)
-    results = settle_batches(session, [*settlements, *_build_renewals(session, held, now)])
+    settle.settle_batches(session, renewals)
+    results = settle.settle_batches(session, [*settlements, *_build_renewals(session, held, now)])
     write_follow_ups(session)  # Inboxes are locked before the throttle and the callback.
     if unused_claims:
         refund_claims(session, requests[0].agent.id, unused_claims)
-    return {
-        c.row.event_id for result in results if isinstance(result, Settled) for c in result.changes
-    }
+    return {c.row.event_id for r in results if isinstance(r, settle.Settled) for c in r.changes}
 
 
 def _build_renewals(
@@ -113,21 +105,27 @@ def _is_outage(ending: Ending) -> bool:
 def _build_settlement(session: Session, request: Request) -> Settlement:
     event, ending = not_null(request.event), request.ending
     claim = event.event_id, event.generation
+    if ending and event.has_ordering_key and ending.busy_seconds > TRANSIT_SECONDS:
+        uses_attempt = ending.decision.outcome is DeliveryOutcome.REFUSED
+        return Abandon(*claim, math.ceil(ending.busy_seconds), uses_attempt=uses_attempt)
     if ending is None or ending.decision.effect in (None, Effect.SUSPEND):
         return Release(*claim, max(ending.busy_seconds if ending else 0, RELEASE_SECONDS))
     if _is_outage(ending):
         return _build_outage_release(session, event, ending)
     if ending.reply.reported is not None:
-        settlement = ending.reply.reported.settlement
-        delay = settlement.delay_seconds if isinstance(settlement, Release) else None
-        if error := delay_error(session, delay, "/delay_seconds"):
-            problem = f"delay_seconds {error.members['errors'][0]['detail']}"
-            return Release(*claim, error=describe_invalid_outcome(problem))
-        return settlement
+        return _check_delay(session, ending.reply.reported.settlement)
     if ending.decision.outcome is DeliveryOutcome.DELIVERED:
         return Ack(*claim)
     failure = _describe_failure(ending.reply, request.message.timeout_seconds)
     return Release(*claim, error=failure, min_delay_seconds=ending.busy_seconds)
+
+
+def _check_delay(session: Session, reported: Settlement) -> Settlement:
+    delay = reported.delay_seconds if isinstance(reported, Release) else None
+    if error := delay_error(session, delay, "/delay_seconds"):
+        failure = describe_invalid_outcome(f"delay_seconds {error.members['errors'][0]['detail']}")
+        return Release(reported.event_id, reported.claim_generation, error=failure)
+    return reported
 
 
 def _build_outage_release(session: Session, event: HeldEvent, ending: Ending) -> Release:
@@ -139,7 +137,8 @@ def _build_outage_release(session: Session, event: HeldEvent, ending: Ending) ->
     # The sender can read this error, so it has neither the network's cause nor the handler's reason.
     problem = "could not be reached" if reply.status is None else f"returned HTTP {reply.status}"
     message = f"The callback endpoint {problem}. This used no attempt."
-    error = Failure(f"callback_{reply.status or 'unreachable'}", message, FailureOutcome.NONE)
+    outcome = FailureOutcome.UNKNOWN if reply.was_sent else FailureOutcome.NONE
+    error = Failure(f"callback_{reply.status or 'unreachable'}", message, outcome)
     return replace(release, delay_seconds=max(delay, ending.busy_seconds), outage_error=error)
 
 
@@ -156,4 +155,4 @@ def _describe_failure(reply: Reply, timeout_seconds: int) -> Failure:
             "takes longer, raise the timeout with `restante-agent callback update`. If requests "
             "wait for a free thread, lower max_in_flight.",
         )
-    return Failure("callback_no_response", "The callback endpoint sent no valid response.")
+    return NO_RESPONSE

@@ -62,6 +62,7 @@ class ClaimOptions:
         prefetch: How many more events may be added, to wait in the worker behind those.
         probe: Take the least recently claimed event first. The candidates are the first and the
             last `PROBE_CANDIDATES` events, so that no run of bad events can hide all others.
+        probe_from_end: Of the events that were never claimed, a probe takes the last one first.
         hold_seconds: Keep the lease for at least this long, as if it were renewed at once. The
             claimed events still show `lease_seconds`.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
@@ -75,6 +76,7 @@ class ClaimOptions:
     limit: int = 10
     prefetch: int = 0
     probe: bool = False
+    probe_from_end: bool = False
     lease_seconds: int = 60
     hold_seconds: int = 0
     consumer: str | None = None
@@ -312,7 +314,8 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
             item.result.reason = "in_flight"
         queue = remaining
         if item.request.probe:
-            queue = sorted(remaining, key=lambda row: (bool(row.claimed_at), row.claimed_at))
+            queue = remaining[::-1] if item.request.probe_from_end else remaining
+            queue = sorted(queue, key=lambda row: (bool(row.claimed_at), row.claimed_at))
         wanted = queue[: min(inbox.count_wanted(item.request), inbox.allowance)]
         item.events = _fit_page(
             session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)

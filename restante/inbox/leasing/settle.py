@@ -21,7 +21,7 @@ from restante.ids import Prefix, encode_id
 from restante.inbox.events import indexes, lapses, rows, timeline
 from restante.inbox.events.answered_by import AnsweredBy
 from restante.inbox.events.delays import delay_error
-from restante.inbox.events.failures import Failure, FailureOutcome
+from restante.inbox.events.failures import ABANDONED_BY, Failure, FailureOutcome
 from restante.inbox.events.kept_payloads import keep_payloads
 from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Publication
@@ -114,6 +114,16 @@ class Renew:
     lease_seconds: int | None = None
     progress: bytes | None = None
     run: RunReport | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Abandon(Renew):
+    """A callback's request to give up an event whose handler may work for another `lease_seconds`.
+
+    The lease runs out by itself. Until then, nothing can end the event and free its ordering key.
+    """
+
+    uses_attempt: bool = True
 
 
 Settlement = Ack | Release | Reject | Renew
@@ -261,6 +271,9 @@ def _settle_batch(
         elif isinstance(settlement, Renew):
             renewals.append(_decide_renewal(session, settlement, row, now))
             outcome = _describe_renewal(renewals[-1], now)
+            if isinstance(settlement, Abandon):
+                attempts = row.attempts if settlement.uses_attempt else row.attempts - 1
+                _ABANDON.defer(session, [(rows.primary_key(row), (max(attempts, 0),))])
         else:
             change = not_null(_decide(session, agent, settlement, row, now))
             settled.changes.append(change)
@@ -471,4 +484,5 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
 
 
 _RENEW = BulkUpdate(InboxEvent, "claim_expires_at", due_at=bindparam("claim_expires_at"))
+_ABANDON = BulkUpdate(InboxEvent, "attempts", consumer=ABANDONED_BY)
 _SAVE_PROGRESS = BulkUpdate(EventContent, "progress")

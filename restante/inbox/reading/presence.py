@@ -167,11 +167,12 @@ def _mode(row: PresenceRow | RecipientPresenceRow, now: datetime) -> str:
 
 
 def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
-    """Build the SQL condition that an agent has an active callback whose circuit is not open."""
+    """Build the SQL condition that an agent has an active callback that is not paused or slowed."""
     return exists().where(
         Callback.agent_id == agent_id,
         Callback.status == "active",
         Callback.circuit != "open",
+        Callback.retry_at.is_(None),
     )
 
 

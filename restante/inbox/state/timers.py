@@ -223,7 +223,9 @@ def _decide_timer(row: LockedEvent, now: datetime) -> transitions.Change | None:
     if not has_passed(row.due_at, now):
         return None  # It has changed since the query that found it.
     if row.state == State.CLAIMED:
-        return transitions.decide(row, Trigger.LEASE_END, now, failure=failures.LEASE_EXPIRED)
+        is_abandoned = row.consumer == failures.ABANDONED_BY
+        failure = failures.NO_RESPONSE if is_abandoned else failures.LEASE_EXPIRED
+        return transitions.decide(row, Trigger.LEASE_END, now, failure=failure)
     return transitions.decide(row, Trigger.RETRY, now)
 
 

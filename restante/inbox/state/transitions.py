@@ -383,17 +383,18 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
         )
     if change.failure is not None and not change.is_outage:
         return columns._replace(releases=0)
+    earlier_attempts = max(row.attempts - 1, 0)  # An abandoned claim may have returned its attempt.
     if trigger is Trigger.RELEASE:
         releases = 0 if change.not_before or change.is_outage else row.releases + 1
-        return columns._replace(attempts=row.attempts - 1, releases=releases)
+        return columns._replace(attempts=earlier_attempts, releases=releases)
     if trigger is Trigger.ANSWER:  # The agent is not to blame for the time until now.
         return columns._replace(not_before=now)
     if trigger is Trigger.ASK:
-        return columns._replace(attempts=row.attempts - 1, releases=0, asks=row.asks + 1)
+        return columns._replace(attempts=earlier_attempts, releases=0, asks=row.asks + 1)
     if trigger is Trigger.REOPEN:  # The next answer is newer than any redrive.
         return columns._replace(asks=max(row.asks, 1))
     if trigger is Trigger.REVOKE:
-        return columns._replace(attempts=row.attempts - 1)
+        return columns._replace(attempts=earlier_attempts)
     return columns
 
 

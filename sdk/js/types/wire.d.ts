@@ -170,16 +170,16 @@ export interface Callback {
   /** When the callback last passed a challenge. */
   challenged_at: string | null;
   approved_at: string | null;
-  /** The number of consecutive failed deliveries. */
+  /** How often in a row the callback has had to wait, because of an outage or a 429. */
   failures: number;
   /** When the current series of failures began. */
   failing_since: string | null;
   /**
-   * The state of the circuit breaker. `closed`: deliveries are sent normally. `open`: deliveries are paused after
-   * a failure. `half_open`: the server sends one trial delivery.
+   * The state of the circuit breaker. `closed`: deliveries are sent normally. `open`: deliveries are paused until
+   * the endpoint passes a challenge. `half_open`: it has passed, and has not answered a delivery yet.
    */
   circuit: "closed" | "open" | "half_open";
-  /** The latest time at which the server will try again after a failure. */
+  /** When the callback's wait after a failure ends. */
   next_try_at: string | null;
   suspended_at: string | null;
   /** When the last successful delivery was made. */

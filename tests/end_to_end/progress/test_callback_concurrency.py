@@ -145,11 +145,11 @@ def test_restart_does_not_run_two_events_of_one_key_at_once(endpoint: Endpoint) 
     endpoint.dispatcher.loops[0].stop()
     endpoint.run(2.1)
     assert endpoint.dispatcher.loops == []
-    assert endpoint.list_states() == [UNTOUCHED, UNTOUCHED, COMPLETED]
+    assert endpoint.list_states() == [("claimed", 0), UNTOUCHED, COMPLETED]
     endpoint.start_server()
     endpoint.run(120 - endpoint.now)
     assert len(endpoint.requests) == 2
-    endpoint.run(10)
+    endpoint.run(15)
     assert endpoint.list_states() == [COMPLETED] * 3
     assert endpoint.hooks.now(endpoint.callback).request_limit == 10
 

@@ -219,11 +219,51 @@ def test_unanswered_request_is_not_repeated_before_its_deadline(
 ) -> None:
     endpoint.configure(timeout_seconds=300)
     fail_first(endpoint, 1, answer)
-    endpoint.publish(2, ordering_key="k")
+    endpoint.publish(2)
     endpoint.run(300)
-    assert (endpoint.list_states(), endpoint.count_runs(0)) == ([("pending", 1), UNTOUCHED], 1)
+    assert (endpoint.list_states(), endpoint.count_runs(0)) == ([("pending", 1), COMPLETED], 1)
     endpoint.run(5)
     assert endpoint.count_runs(0) == 2
+
+
+@pytest.mark.all_databases
+@pytest.mark.parametrize(
+    ("fields", "status"),
+    [({"max_attempts": 1}, "quarantined"), ({"expires_in_seconds": 30}, "expired")],
+)
+def test_unanswered_event_keeps_its_key_but_not_its_place_until_its_deadline(
+    endpoint: Endpoint, fields: dict[str, int], status: str
+) -> None:
+    endpoint.configure(timeout_seconds=300, max_in_flight=1)
+    fail_first(endpoint, 1, FailureCause.PROTOCOL)
+    endpoint.publish(ordering_key="k", **fields)
+    endpoint.publish(ordering_key="k")
+    endpoint.publish()
+    endpoint.run(300)
+    assert endpoint.list_states() == [("claimed", 1), UNTOUCHED, COMPLETED]
+    endpoint.run(5)
+    assert endpoint.list_states() == [(status, 1), COMPLETED, COMPLETED]
+    assert (
+        endpoint.inbox.read(endpoint.event_ids[0])["last_error"]["code"] == "callback_no_response"
+    )
+
+
+@pytest.mark.parametrize("status", [429, 503])
+@pytest.mark.parametrize("count", [12, 30, 250])
+def test_run_of_events_that_use_no_attempts_lets_later_ones_pass(
+    endpoint: Endpoint, status: int, count: int
+) -> None:
+    fail_first(endpoint, count, status)
+    endpoint.publish(count + 20)
+    endpoint.run(MINUTE)
+    assert endpoint.list_states() == [UNTOUCHED] * count + [COMPLETED] * 20
+
+
+def test_events_keep_their_order_after_an_outage(endpoint: Endpoint) -> None:
+    endpoint.gateway = lambda: 502 if endpoint.now < 100 else None
+    endpoint.publish(15)
+    endpoint.run(3 * MINUTE)
+    assert [sent.number for sent in endpoint.requests[-15:]] == list(range(15))
 
 
 def test_each_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> None:

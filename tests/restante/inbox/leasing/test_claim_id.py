@@ -101,9 +101,11 @@ def test_repeated_claim_works_while_paused_or_at_the_limit(inbox: AgentInbox) ->
     assert len(inbox.take(claim_id=CLAIM_ID)) == 1
 
 
-def test_claim_that_chooses_no_event_leaves_its_id_unused(inbox: AgentInbox) -> None:
+def test_claim_that_loses_its_events_to_another_leaves_its_id_unused(inbox: AgentInbox) -> None:
     published = inbox.publish()
-    assert inbox.take(claim_id="unused", choose=lambda _candidates: []) == []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("restante.inbox.leasing.claim.lock_next", lambda *_: {inbox.id: []})
+        assert inbox.take(claim_id="unused") == []
     assert inbox.take_one(claim_id="unused").id == published.event_id
 
 
