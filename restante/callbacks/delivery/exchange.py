@@ -151,7 +151,7 @@ class Exchange:
         """Return a notification if one is due. A lease sends at most one."""
         if any(request.cursor is not None for request in self.requests):
             return []
-        head = scheduler.find_work(session, [hook], {agent.id: agent}, now).get(hook.id)
+        head = scheduler.load_backlog_heads(session, [hook], {agent.id: agent}, now).get(hook.id)
         if head is None:
             return []
         notice = {"type": "inbox_updated", "agent_id": agent.public_id, "cursor_hint": head}

@@ -77,7 +77,7 @@ def lease_callbacks(
     now = database_now(session)
     due = load_detached(session, _DUE, {"ids": callback_ids, "now": now})
     agents = load_active_agents(session, {hook.agent_id for hook in due})
-    heads = find_work(session, due, agents, now)
+    heads = load_backlog_heads(session, due, agents, now)
     candidates = [
         CallbackLease(hook, hook.lease_generation + 1)
         for hook in due
@@ -92,7 +92,7 @@ def lease_callbacks(
     return leases, [lease.callback for lease in candidates if lease not in chosen]
 
 
-def find_work(
+def load_backlog_heads(
     session: Session, hooks: Sequence[Callback], agents: Mapping[bytes, Principal], now: datetime
 ) -> dict[bytes, int]:
     """Return the inbox's highest sequence number for each callback with something to send, by id."""
