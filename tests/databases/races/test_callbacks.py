@@ -54,7 +54,11 @@ def register_together(hooks: Hooks, agents: list[Principal]) -> list[Any]:
     config = CallbackConfig(check_callback_url(URL, Policy()), CallbackMode.NOTIFY, None, 1)
     hooks.challenger.sleep = time.sleep
     register = partial(hooks.challenger.register, config=config, secret=SECRET, audit=IN_PROCESS)
-    return together(*(partial(register, agent) for agent in agents))
+    with (
+        pytest.MonkeyPatch.context() as patch
+    ):  # The result must not depend on the machine's speed.
+        patch.setattr("restante.callbacks.registration.challenger.WAIT_SECONDS", 120)
+        return together(*(partial(register, agent) for agent in agents))
 
 
 @pytest.mark.servers_only

@@ -10,10 +10,13 @@ import re
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Lock
 from typing import Any
 
 import trustme
 
+from restante.egress.errors import EgressRefused
+from restante.egress.url import parse_url
 from tests.end_to_end.acceptance.ssrf.callback_api import OUR_ADDRESS, OURS, CallbackDeployment
 from tests.end_to_end.acceptance.ssrf.dns_server import DnsServer
 from tests.end_to_end.acceptance.ssrf.listener import (
@@ -65,6 +68,7 @@ class HostileNetwork:
         )  # first: no thread is there yet when it forks
         self.names = DnsServer(NAMESERVER, default=[PUBLIC])
         self.everywhere = CatchAllListener(authority)
+        self._url_locks: dict[str, Lock] = {}
 
     def case(self, case: dict[str, Any]) -> str:
         """The verdict: at registration, and at challenges after it."""
@@ -80,9 +84,20 @@ class HostileNetwork:
             self.names.fail(host, case["dns_error"])
         elif host and "hooks.example.com" not in host:
             self.names.say(host, answers)
+        rounds = len(answers) - 1 if case.get("op", "").endswith("deliver") else 0
+        with self._get_lock(url):
+            return self._register_and_challenge(url, rounds)
+
+    def _get_lock(self, url: str) -> Lock:
+        """Cases with the same normalized URL would share one callback, and delete each other's."""
+        try:
+            return self._url_locks.setdefault(parse_url(url).url, Lock())
+        except EgressRefused:
+            return Lock()
+
+    def _register_and_challenge(self, url: str, rounds: int) -> str:
         status, told = self.deployment.register(url)
         made = told
-        rounds = len(answers) - 1 if case.get("op", "").endswith("deliver") else 0
         while status in (200, 201) and rounds:
             rounds -= 1
             status, told = self.deployment.call_callbacks(
