@@ -16,7 +16,7 @@ def test_healthy_host_serves_many_agents(webhook: CallbackSetup) -> None:
 
 def test_approved_callback_is_neither_counted_nor_limited(webhook: CallbackSetup) -> None:
     path = f"A/callbacks/{webhook.approve_new()}/challenge"
-    webhook.respond_with(503)
+    webhook.fail_all_with(503)
     assert {webhook.agent.post(path).status_code for _ in range(11)} == {422}
     responses = [register(webhook.agent, url=f"{URL}/2") for _ in range(11)]
     assert [response.status_code for response in responses] == [422] * 10 + [429]
@@ -31,7 +31,7 @@ def test_running_challenge_causes_only_a_short_wait(webhook: CallbackSetup) -> N
         return right()(sent)
 
     waits: list[str] = []
-    webhook.respond_with(404)
+    webhook.fail_all_with(404)
     for _ in range(9):
         register(webhook.agent)
     webhook.outside.receiver.answering = meanwhile

@@ -24,7 +24,7 @@ def test_registration_replaces_only_the_agents_own_that_never_passed(
 ) -> None:
     other = webhook.world.agent("acme", "other", verbs("main", "callback"))
     pending, moved = registered(webhook.agent, url=f"{URL}/1"), webhook.approve_new()
-    webhook.respond_with(404)
+    webhook.fail_all_with(404)
     webhook.agent.call("PATCH", f"A/callbacks/{moved}", json={"url": f"{URL}/new"})
     others = register(other).json["callback_id"]
     mistyped = register(webhook.agent, url=f"{URL}/typo").json["callback_id"]
@@ -90,7 +90,7 @@ def test_mistakes_on_the_demo_do_not_reach_the_hosts_limit(webhook: CallbackSetu
 
 def test_page_shows_only_the_latest_challenge(webhook: CallbackSetup) -> None:
     callback_id = webhook.approve_new()
-    webhook.respond_with(500)
+    webhook.fail_all_with(500)
     webhook.does(callback_id, "challenge")
     page = webhook.page(callback_id)
     assert ("other than 200" in page, "Valid HMAC" in page) == (True, False)

@@ -74,6 +74,10 @@ class CallbackSetup:
             (lambda _: response) if status == 502 else deliveries_get(response)
         )
 
+    def fail_all_with(self, status: int) -> None:
+        """Make the receiver answer every request with this status, also challenges."""
+        self.outside.receiver.answering = lambda _: http(b"", status=status)
+
     def open_latest_attempt(self, callback_id: str) -> str:
         """Open the page of the newest attempt as the admin, and return its path."""
         self.page(callback_id)
