@@ -75,7 +75,7 @@ def test_failure_and_its_replay_change_nothing(webhook: CallbackSetup, *, is_dow
     callback_id = webhook.approve_new()
     before = webhook.row(callback_id)
     if is_down:
-        webhook.respond_with(503)
+        webhook.fail_all_with(503)
     for number in range(24):
         key = {"Idempotency-Key": str(number // 2)}
         response = register(webhook.agent, secret=NEW_SECRET, mode="notify", headers=key)
