@@ -63,7 +63,7 @@ class SessionTimeouts:
 
 @dataclass(frozen=True, slots=True)
 class KeySchedule:
-    """How often the server's signing keys rotate, and the secret keys that encrypt new ones."""
+    """How often the server keys rotate, and the secret keys that encrypt new ones."""
 
     secret_keys: Sequence[str] = field(repr=False)
     every: timedelta
@@ -125,7 +125,7 @@ class EngineContext:
         has_identity_provider: Whether members must sign in through an identity provider.
         page_token_keys: The keys that sign page tokens, newest first. By default, tokens are valid
             only in this process.
-        key_schedule: When signing keys rotate. Without it, they never do.
+        key_schedule: When server keys rotate. Without it, they never do.
         user_codes: Required only by the device flow.
         in_flight: Without it, every claim counts the agent's events in flight.
         pending_counts: The latest counts of unsettled events, with the time of each.

@@ -147,12 +147,8 @@ class InsufficientScope(RestanteError):
         self.scopes = scopes
 
 
-class TokenTooOld(RestanteError):
-    """The access token is more than 60 seconds old. Get a new token and retry immediately."""
-
-
 class TooManyKeys(RestanteError):
-    """The agent already has the maximum of four active signing keys. Revoke one first."""
+    """The agent or service has reached its limit of credentials. Revoke one first."""
 
 
 class LimitReached(RestanteError):

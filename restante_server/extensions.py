@@ -30,7 +30,6 @@ from restante.auth.denials import DenialRecorder
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import ServerKeys, TokenKeys
-from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.secrets import CallbackSecrets
@@ -146,7 +145,6 @@ class AppState:
     """The objects that all requests of one application share.
 
     Attributes:
-        signing_keys: The keys with which clients sign their requests.
         waiting_requests: Counts each tenant's long polls.
         denials: Writes denied requests to the audit log.
         audit_repeats: Summarizes repeated audit entries.
@@ -170,7 +168,6 @@ class AppState:
     token_keys: TokenKeys
     refresh_tokens: RefreshTokens
     authenticator: Authenticator
-    signing_keys: SigningKeys
     origins: AllowedOrigins
     rate_limiter: RateLimiter
     waiting_requests: WaitingRequests
@@ -225,7 +222,6 @@ def install(app: Flask, settings: Settings, local_demo: DemoPorts | None = None)
             session_factory=_create_session,
         )
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
-    signing_keys = SigningKeys(settings.secret_keys)
     policy = settings.egress_policy
     egress = make_egress(settings, local_demo.allow_in(policy) if local_demo else policy)
     state = AppState(
@@ -233,8 +229,7 @@ def install(app: Flask, settings: Settings, local_demo: DemoPorts | None = None)
         database=database,
         token_keys=token_keys,
         refresh_tokens=RefreshTokens(settings.secret_keys),
-        authenticator=Authenticator(database, token_keys, signing_keys),
-        signing_keys=signing_keys,
+        authenticator=Authenticator(database, token_keys),
         origins=AllowedOrigins(database),
         rate_limiter=RateLimiter(settings.rate_limit_per_second),
         waiting_requests=WaitingRequests(),

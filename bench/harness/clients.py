@@ -13,7 +13,6 @@ from typing import Any, Protocol
 import orjson
 
 from restante.ids import Prefix, encode_id
-from tests.support.signer import Signer
 
 PROJECT = "bench"
 PAYLOAD_BYTES = 300
@@ -95,7 +94,6 @@ class HTTPClient:
         self._keys = ("idempotency_key", "ordering_key") if ordered else ("idempotency_key",)
         self._port, self._connection = port, HTTPConnection(port)
         self.agent, self._agent_id = agent, agent.id
-        self._signer: Signer | None = None
 
     def publish(self, bodies: Sequence[bytes]) -> None:
         events = [
@@ -111,11 +109,6 @@ class HTTPClient:
         created = self.post("/api/v1/events", {"events": events}, self.agent.producer_token)
         if len(created["events"]) != len(bodies):
             raise RuntimeError("Some events were not published.")
-
-    def create_signing_key(self) -> None:
-        """Sign all further claims and acks, as the SDK workers do."""
-        key = self._post_as_agent("signing-keys", {})
-        self._signer = Signer(key["key_id"], key["secret"], f"127.0.0.1:{self._port}")
 
     def claim(self, limit: int) -> Sequence[Any]:
         body = {"lease_seconds": 60, "consumer": "bench", "limit": limit}
@@ -137,15 +130,11 @@ class HTTPClient:
 
     def _post_as_agent(self, path: str, body: dict[str, Any]) -> Any:
         path = f"/api/v1/agents/{self._agent_id}/{path}"
-        return self.post(path, body, self.agent.token, self._signer)
+        return self.post(path, body, self.agent.token)
 
-    def post(
-        self, path: str, body: dict[str, Any], token: str, signer: Signer | None = None
-    ) -> Any:
+    def post(self, path: str, body: dict[str, Any], token: str) -> Any:
         content = orjson.dumps(body)
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
-        if signer:
-            headers |= signer.fields("POST", path, content)
         return orjson.loads(self._connection.fetch("POST", path, content, headers))
 
 

@@ -121,7 +121,7 @@ class RestanteServer:
             insert(Inbox).values(tenant_id=self.tenant_id, changed_at=now),
             [{"recipient_id": each, "epoch": new_id()} for each in ids],
         )
-        kid, key = TokenKeys(self.served.url, [SECRET_KEY]).keys.get_signing_key(session, now)
+        kid, key = TokenKeys(self.served.url, [SECRET_KEY]).keys.get_active_key(session, now)
         agents, scopes = [], frozenset(parse_scopes(AGENT_SCOPES))
         lifetime = (issued_at := int(time.time()), issued_at + LIFETIME_SECONDS)
         for each in ids:

@@ -11,7 +11,6 @@ from blueprints.agents import (  # noqa: F401 - The import registers their route
     memory,
     read,
     settle,
-    signing_keys,
     stream,
     turn,
 )

@@ -288,6 +288,7 @@ def check_signature(
         confirm_now(caller)
         raise
     caller.signed, caller.signature, caller.nonce_pending = True, signature, True
+    caller.confirmed = False  # The signature's times were only checked against an estimated clock.
     if not defer_nonce:
         use_up_nonce(caller)
 
@@ -306,10 +307,11 @@ def check_unsigned(request: Request, principal: Principal) -> None:
     """Raise SignatureMissing if the request is unsigned although the tenant requires a signature."""
     if principal.must_sign and not principal.signed and request.method not in SAFE_METHODS:
         raise errors.SignatureMissing(
-            "This tenant requires signed write requests (RFC 9421). Create a key with "
-            f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request. The "
-            "SDKs do this for you, and the agent's Connect tab in the console has a script for "
-            "curl. A tenant admin can also turn off 'Require signed write requests' in Settings."
+            "This tenant requires signed write requests (RFC 9421). Sign the request with the "
+            "`signing_key_id` and `signing_key` that POST /oauth/token returned with its access "
+            "token. The current SDKs do this for you, and the agent's Connect tab in the console "
+            "has a script for curl. A tenant admin can also turn off 'Require signed write "
+            "requests' in Settings."
         )
 
 

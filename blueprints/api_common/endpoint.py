@@ -117,8 +117,6 @@ class Endpoint:
     supports_etag: bool = False
     # The handler makes a write conditional on If-Match or If-None-Match, and sends an ETag.
     conditional: bool = False
-    # Accept unsigned requests even if the tenant requires signatures.
-    signature_optional: bool = False
     # The handler takes no session, and uses the database only through `grouped` or `run_as_caller`.
     grouped: bool = False
     # Agents call the handler often, so it gets a `DeliverySession` and not `db.session`.
@@ -225,8 +223,7 @@ def _run_or_wait(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
 def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
     """Apply the access rule. A 403 names the scope for the request's project, if it has one."""
     try:
-        if not endpoint.signature_optional:
-            auth.check_unsigned(call.http_request, call.principal)
+        auth.check_unsigned(call.http_request, call.principal)
         auth.resolve_own_agent(call.principal, call.path)
         if "project" in call.path:
             call.path["project"] = call.principal.resolve_project(call.path["project"])

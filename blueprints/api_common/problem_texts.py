@@ -109,14 +109,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Ask a tenant administrator to add the protocol to the tenant setting `protocols`, or use "
         "the HTTP API.",
     ),
-    "token-too-old": ProblemText(
-        "The access token is too old to create a signing key. This request needs a token that was "
-        "issued in the last 60 seconds.",
-        "Get a new access token from `POST /oauth/token` and retry immediately.",
-    ),
     "too-many-keys": ProblemText(
-        "An agent or service has reached its limit of credentials. The limits are 4 public signing "
-        "keys, 2 client secrets and 4 public keys. `detail` says which limit was reached.",
+        "An agent or service has reached its limit of credentials. The limits are 2 client secrets "
+        "and 4 public keys. `detail` says which limit was reached.",
         "Revoke a credential, then retry.",
     ),
     "turn-conflict": ProblemText(

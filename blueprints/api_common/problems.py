@@ -39,13 +39,17 @@ _SIGN_AGAIN_REMEDY = (
     "`claim_id` or `claim_generation`. The `Accept-Signature` response header lists the "
     "components that the signature must cover."
 )
-_CREATE_KEY_REMEDY = (
-    "Create a signing key with `POST /api/v1/agents/{agent_id}/signing-keys`, using an access "
-    "token that is at most 60 seconds old. Then sign the request with that key and retry."
+_TOKEN_KEY_REMEDY = (
+    "Sign the request with the `signing_key_id` and `signing_key` that `POST /oauth/token` returned "
+    "with its access token, and retry. Each token has its own key. If you use an SDK, upgrade it."
+)
+_OLD_SDK_DETAIL = (
+    "The signing-keys endpoints no longer exist. Upgrade the SDK, or sign with the `signing_key_id` "
+    "and `signing_key` that POST /oauth/token returns with each access token."
 )
 _REMEDIES: dict[type[RestanteError], str] = {
-    signature_errors.SignatureMissing: _CREATE_KEY_REMEDY,
-    signature_errors.SignatureUnknownKey: _CREATE_KEY_REMEDY,
+    signature_errors.SignatureMissing: _TOKEN_KEY_REMEDY,
+    signature_errors.SignatureUnknownKey: _TOKEN_KEY_REMEDY,
     signature_errors.SignatureNotYetValid: (
         "Correct the clock of the machine that signs requests, then sign the request again."
     ),
@@ -155,7 +159,6 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     PermissionDenied: ProblemType("right-missing", 403, "Permission denied"),
     ProtocolDisabled: ProblemType("protocol-disabled", 403, "Protocol turned off"),
     UnsupportedMethod: ProblemType("method-not-allowed", 405, "Method not allowed"),
-    errors.TokenTooOld: ProblemType("token-too-old", 403, "Access token too old"),
     errors.LimitReached: ProblemType("limit-reached", 409, "Limit reached"),
     errors.TooManyKeys: ProblemType("too-many-keys", 409, "Too many keys"),
     errors.StaleClaim: ProblemType("stale-claim", 409, "Stale claim"),
@@ -285,7 +288,8 @@ def handle_http_exception(error: HTTPException) -> Response:
     if isinstance(error, RequestEntityTooLarge):
         return problem_response(BodyTooLarge(), request)
     if error.code == 404:
-        return problem_response(errors.NotFound(), request)
+        is_old_sdk = request.path.startswith("/api/v1/agents/") and "/signing-keys" in request.path
+        return problem_response(errors.NotFound(_OLD_SDK_DETAIL if is_old_sdk else None), request)
     if error.code == 400:
         detail = "The server could not read the request. Check that the body is complete."
         return problem_response(MalformedJson(detail), request)

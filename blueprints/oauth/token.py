@@ -35,7 +35,7 @@ from restante.auth.audiences import InvalidTarget, check_login_audience
 from restante.auth.oauth.device_flow import DevicePollError, poll_device_login
 from restante.auth.oauth.refresh_tokens import LoginGrant, rotate_refresh_token
 from restante.models.accounts import PrincipalKind
-from restante.models.auth import Audience
+from restante.models.auth import GRANTED, Audience
 from restante.permissions import token_scopes
 from restante.permissions.scopes import DEFAULT_PROJECT, Scope
 from restante_server.extensions import app_state
@@ -108,6 +108,8 @@ class IssueTokenMixin:
             "expires_in": issued.expires_in_seconds,
             "scope": " ".join(map(str, issued.scopes)),
         }
+        if (key := issued.signing_key) is not None:
+            fields |= {"signing_key_id": key.key_id, "signing_key": key.secret}
         if granted.refresh_token is None:
             return fields
         # The client of a login may not know which agent the member chose.
@@ -137,12 +139,9 @@ class _ClientCredentialsGrant(
     TOKEN_ENDPOINT_AUTH_METHODS = clients.CONFIDENTIAL_AUTH_METHODS
 
     def validate_requested_scope(self) -> None:
-        """Choose the token's scopes. A request for more than is granted fails, and is not narrowed."""
+        """Choose the token's scopes. Without a narrower request, it follows the client's grants."""
         session = server.current_session()
         client: AuthenticatedClient = self.request.client.confidential
-        grants = get_grants(session, client.principal_id)
-        slugs = load_projects(session, client.tenant_id)
-
         audience = server.read_resource() or Audience.API
         if (
             audience is not Audience.API
@@ -154,30 +153,35 @@ class _ClientCredentialsGrant(
                 "This tenant requires agents to sign requests. Omit the resource parameter and "
                 "sign your requests, or log in through /oauth/authorize."
             )
-        requested = token_scopes.replace_granted(
-            self.request.payload.scope, grants=grants, slugs=slugs
+        requested = self.request.payload.scope or GRANTED
+        self.granted = _TokenGrant(
+            client,
+            _choose_scopes(client, requested),
+            self.request.client.name,
+            audience,
+            follows_grants=requested == GRANTED,
         )
-        load_account = partial(get_client, session, client.tenant_id, client.kind, client.public_id)
-        if requested and DEFAULT_PROJECT in requested:
-            default = load_account().default_project
-            requested = token_scopes.replace_default_project(requested, default)
-        if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
-            # An agent's usual default, read and claim, would allow no A2A method.
-            requested = token_scopes.list_publish_scopes(grants=grants, slugs=slugs)
-        try:
-            scopes = token_scopes.scopes_for_token(
-                requested, client.kind, grants=grants, slugs=slugs
-            )
-        except token_scopes.InvalidScope as error:
-            if not requested or client.kind is not PrincipalKind.AGENT:
-                raise
-            advice = token_scopes.explain_missing_grant(load_account(), requested, grants)
-            raise token_scopes.InvalidScope(advice or error.detail) from None
-        self.granted = _TokenGrant(client, scopes, self.request.client.name, audience)
 
     def resolve_scope(self, scope: str | None) -> str:
         """Return the scopes that `validate_requested_scope` chose from the client's grants."""
         return self.granted.get_scope()
+
+
+def _choose_scopes(client: AuthenticatedClient, requested: str) -> list[Scope]:
+    """Return the scopes that a `scope` parameter means. Raises InvalidScope if one is not granted."""
+    session = server.current_session()
+    grants = get_grants(session, client.principal_id)
+    slugs = load_projects(session, client.tenant_id)
+    load_account = partial(get_client, session, client.tenant_id, client.kind, client.public_id)
+    if DEFAULT_PROJECT in requested:
+        requested = token_scopes.replace_default_project(requested, load_account().default_project)
+    try:
+        return token_scopes.scopes_for_token(requested, grants=grants, slugs=slugs)
+    except token_scopes.InvalidScope as error:
+        if client.kind is not PrincipalKind.AGENT:
+            raise
+        advice = token_scopes.explain_missing_grant(load_account(), requested, grants)
+        raise token_scopes.InvalidScope(advice or error.detail) from None
 
 
 def _read_retry_key() -> str | None:

@@ -226,7 +226,6 @@ TAGS = {
     "Schedules": "Publish an event again and again, at the times that a cron expression gives.",
     "A2A": "Call an agent through the Agent2Agent (A2A) protocol.",
     "MCP": "Give a model the inbox as tools, through the Model Context Protocol (MCP).",
-    "Signing keys": "Manage the keys that an agent uses to sign requests (RFC 9421).",
     "Agents": "Manage agents and their grants. An agent is a client that has an inbox.",
     "Services": "Manage services. A service is a client without an inbox, such as a sender.",
     "Credentials": "Manage the client secrets and public keys of agents and services.",
@@ -278,7 +277,9 @@ that it receives, even if signing is optional.
 
 - Send one signature of the form `{accept_signature(has_query=True)}`.
   Omit `@query` if the URL has no query string.
-- Add `keyid` and a unique `nonce` of 16 to 128 characters. Sign each retry with a new nonce.
+- Sign with `hmac-sha256`. The secret is the token response's `signing_key`, as UTF-8 bytes.
+- Set `keyid` to the token response's `signing_key_id`.
+- Add a unique `nonce` of 16 to 128 characters. Sign each retry with a new nonce.
 - Set `expires` to at most 300 seconds after `created`.
 - Send `Content-Digest` (RFC 9530), even if the body is empty.
 """
@@ -509,7 +510,6 @@ def _examples(values: dict[str, Any]) -> dict[str, Any]:
 
 _PATH_PARAMETERS = {
     "agent_id": ("The agent's ID, or `me` for the calling agent.", AGENT_ID),
-    "key_id": ("The signing key's ID.", KEY_ID),
     "event_id": ("The event's ID.", EVENT_ID),
     "project": ("The project's slug, or `~` for your default project.", "main"),
     "key": ("The memory key, percent-encoded. Slashes do not need encoding.", "repositories/acme"),

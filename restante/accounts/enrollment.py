@@ -21,19 +21,18 @@ from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name, find_client_id
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
-from restante.errors import TokenTooOld, ValidationFailed
+from restante.errors import ValidationFailed
 from restante.ids import decode_id, encode_id, new_id
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import CLIENT_SECRET, Credential
 from restante.permissions.principal import CLIENT_KINDS
 from restante.permissions.scopes import Scope
-from restante.storage.clock import database_now, to_unix_time
+from restante.storage.clock import database_now
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret, new_secret
 
 _SECRET_PREFIX = "rst_"
 _DUMMY_HASH = bytes(32)
-FRESH_TOKEN_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,19 +57,6 @@ def add_client_secret(
     secret = new_secret(_SECRET_PREFIX)
     columns["secret_hash"] = hash_secret(secret)
     return add_credential(session, principal_id, CLIENT_SECRET, **columns), secret
-
-
-def require_fresh_token(session: Session, issued_at: int) -> None:
-    """Raise TokenTooOld unless `issued_at` (Unix seconds) is within the last 60 seconds.
-
-    Creating anything that outlives the token needs this, which limits what a leaked token can do.
-    """
-    age = int(to_unix_time(database_now(session))) - issued_at
-    if age > FRESH_TOKEN_SECONDS:
-        raise TokenTooOld(
-            f"The access token is {age} seconds old, but this request requires a token issued in "
-            f"the last {FRESH_TOKEN_SECONDS} seconds. Get a new token and retry."
-        )
 
 
 def load_live_credentials(

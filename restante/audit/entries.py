@@ -43,8 +43,6 @@ class Action(StrEnum):
     CREDENTIAL_CREATE = "credential.create"
     CREDENTIAL_EXTEND = "credential.extend"
     CREDENTIAL_REVOKE = "credential.revoke"
-    SIGNING_KEY_CREATE = "signing_key.create"
-    SIGNING_KEY_REVOKE = "signing_key.revoke"
     SIGNATURE_REFUSE = "signature.refuse"
     TOKEN_ISSUE = "token.issue"  # Recorded at login, but not at each refresh.
     TOKEN_REFUSE = "token.refuse"

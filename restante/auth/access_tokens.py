@@ -79,7 +79,7 @@ _REGISTRY = _EdDsaRegistry()
 class Claims:
     """The verified claims of an access token. Times are Unix times in seconds.
 
-    A token that `follows_grants` lists no scopes. It has whatever its agent is granted.
+    A token that `follows_grants` lists no scopes. It has whatever its agent or service is granted.
     """
 
     token_id: str

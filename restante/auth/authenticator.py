@@ -27,11 +27,9 @@ from restante.auth import access_tokens, token_state
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures import verify
 from restante.auth.signatures.errors import SignatureError
-from restante.auth.signatures.jwk import VerifyingKey
-from restante.auth.signatures.signing_keys import SigningKeys, nonces_recorded_since
+from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 from restante.cache import LRUCache
 from restante.errors import TenantSuspended, Unauthenticated
-from restante.ids import Prefix, decode_id
 from restante.models.accounts import PrincipalKind, Project, parse_protocols
 from restante.models.auth import DEVICE, Audience
 from restante.models.types import not_null
@@ -42,7 +40,7 @@ from restante.storage.transaction import Database, after_commit
 from restante.tokens import hash_secret
 
 MAX_CACHED = 20_000
-"""The maximum number of tokens, of signing keys and of tenants that a process remembers."""
+"""The maximum number of tokens and of tenants that a process remembers."""
 KEY_RELOAD_SECONDS = 0.1
 """The pause after a reload that found no new key, which bounds the cost of unknown key ids."""
 
@@ -69,6 +67,7 @@ class _KnownToken:
     added_at: float
     assumption: _Assumption | None = None
     rejection: Callable[[], Unauthenticated] | None = None
+    signing_key: VerifyingKey | None = None
 
 
 @dataclass(slots=True)
@@ -78,7 +77,6 @@ class Caller:
     Attributes:
         confirmed: Whether the assumption was checked against the database during this request.
         signed: Whether the request's signature has been verified.
-        signing_key_id: The key that the request's signature names.
         signature: A verified signature whose times must still be checked against the database's
             clock. Old nonces are pruned, so only a check after the nonce was stored is final.
         nonce_pending: Whether no transaction has committed the signature's nonce yet.
@@ -88,7 +86,6 @@ class Caller:
     assumption: _Assumption
     confirmed: bool = False
     signed: bool = False
-    signing_key_id: bytes | None = None
     signature: verify.SignatureParameters | None = None
     nonce_pending: bool = False
 
@@ -109,7 +106,6 @@ class Authenticator:
 
     database: Database
     token_keys: TokenKeys
-    signing_keys: SigningKeys
     _: KW_ONLY
     monotonic: Callable[[], float] = time.monotonic
 
@@ -119,7 +115,6 @@ class Authenticator:
         self._next_key_reload_at = -inf
         self._public_keys_lock = threading.Lock()
         self._tokens: LRUCache[bytes | access_tokens.Claims, _KnownToken] = LRUCache(MAX_CACHED)
-        self._verifying_keys: LRUCache[tuple[bytes, bytes], VerifyingKey] = LRUCache(MAX_CACHED)
         self._projects: LRUCache[bytes, tuple[bytes | None, Mapping[str, CachedProject]]] = (
             LRUCache(MAX_CACHED)
         )
@@ -178,8 +173,8 @@ class Authenticator:
                     caller.signature = None
 
         tokens = {caller.token.lookup for caller in callers}
-        key_ids = {caller.signing_key_id for caller in callers if caller.signing_key_id}
-        token_state.defer_snapshot(session, tokens, key_ids, compare)
+        has_signatures = any(caller.signature for caller in callers)
+        token_state.defer_snapshot(session, tokens, compare, with_epoch=has_signatures)
 
     def reload(self, caller: Caller) -> bool:
         """Read a caller's state in a transaction of its own, and return whether it has changed.
@@ -187,35 +182,28 @@ class Authenticator:
         Raises:
             Unauthenticated: The token has expired, or it, its credential, its principal or its key
                 is no longer valid.
-            SignatureError: The request's signing key is no longer valid, or the database's clock
-                is outside the signature's lifetime.
+            SignatureError: The database's clock is outside the signature's lifetime, or the
+                signature is older than the last restore.
         """
-        before, key_id = caller.principal, caller.signing_key_id
-        caller.assumption, snapshot = self._load(caller.token, [key_id] if key_id else [])
+        before, has_signature = caller.principal, caller.signature is not None
+        caller.assumption, snapshot = self._load(caller.token, with_epoch=has_signature)
         caller.confirmed = True
-        try:
-            _check_signature(caller, snapshot)
-        except SignatureError:
-            self._verifying_keys.discard((before.id, not_null(key_id)))
-            raise
+        _check_signature(caller, snapshot)
         if not caller.nonce_pending:
             caller.signature = None
         return caller.principal != before
 
     def find_signing_key(self, caller: Caller, key_id: str) -> VerifyingKey | None:
-        """Return the caller's signing key, or None. That it is still live becomes an assumption."""
-        principal_id, raw_id = caller.claims.principal_id, decode_id(Prefix.KEY, key_id)
-        if raw_id is None:
-            return None
-        key = self._verifying_keys.get((principal_id, raw_id))
-        if key is None:
-            load = partial(self.signing_keys.load_verifying_keys, principal_id=principal_id)
-            key = self.database.run(load).get(key_id)
+        """Return the signing key of the caller's token, or None if it has no key with this id."""
+        token = caller.token
+        if token.signing_key is None:
+            key = self.token_keys.find_signing_key(caller.claims)
             if key is None:
                 return None
-            self._verifying_keys.put((principal_id, raw_id), key)
-        caller.signing_key_id, caller.confirmed = raw_id, False
-        return key
+            token.signing_key = VerifyingKey.from_material(
+                key.key_id, Algorithm.HMAC_SHA256, key.secret.encode()
+            )
+        return token.signing_key if token.signing_key.key_id == key_id else None
 
     def estimate_time(self) -> float:
         """Return the database's clock as Unix time, extrapolated from its last reading."""
@@ -249,14 +237,14 @@ class Authenticator:
         return access_tokens.read_claims(token, issuer=issuer, keys=self._public_keys)
 
     def _load(
-        self, token: _KnownToken, key_ids: Collection[bytes] = ()
+        self, token: _KnownToken, *, with_epoch: bool = False
     ) -> tuple[_Assumption, token_state.Snapshot]:
         """Read and remember a token's state. Raises Unauthenticated."""
         if token.rejection is not None:
             raise token.rejection()
 
         def load(session: Session) -> tuple[_Assumption, token_state.Snapshot]:
-            snapshot = token_state.load_snapshot(session, [token.lookup], key_ids)
+            snapshot = token_state.load_snapshot(session, [token.lookup], with_epoch=with_epoch)
             self._set_clock(snapshot)
             try:
                 token.assumption = self._build_assumption(session, token.lookup, snapshot)
@@ -346,15 +334,10 @@ def _is_unchanged(caller: Caller, snapshot: token_state.Snapshot) -> bool:
 
 
 def _check_signature(caller: Caller, snapshot: token_state.Snapshot) -> None:
-    """Repeat the checks of a signature that relied on a remembered key or the estimated clock."""
-    if caller.signing_key_id is None:
-        return
-    if caller.signing_key_id not in snapshot.signing_keys:
-        raise verify.unknown_key_error()
+    """Check the times of a verified signature against the database's clock and its last restore."""
     if caller.signature is not None:
         verify.check_window(caller.signature, not_null(snapshot.now))
-        since = nonces_recorded_since(snapshot.signing_keys[caller.signing_key_id])
-        verify.check_not_before(caller.signature, since)
+        verify.check_after_restore(caller.signature, snapshot.epoch_started_at)
 
 
 def reauthorize_streams(
@@ -363,7 +346,7 @@ def reauthorize_streams(
     """Return the ids of the projects that each token may currently read.
 
     This takes two statements for any number of tokens. A token's set is empty if its agent or
-    tenant is not active, its credential or the token itself is revoked, or its signing key has been removed.
+    tenant is not active, its credential or the token itself is revoked, or its server key has been removed.
     """
     if not tokens:
         return {}

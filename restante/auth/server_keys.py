@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
@@ -30,8 +31,9 @@ from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditContext
 from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, sign
+from restante.auth.signatures.signing_keys import SigningKey, derive_signing_key
 from restante.context import KeySchedule
-from restante.crypto import Encryptor
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound
 from restante.ids import new_id
 from restante.models.auth import Audience, KeyPurpose, ServerKey
@@ -46,14 +48,14 @@ VERIFY_GRACE = timedelta(seconds=LIFETIME_SECONDS + 60)
 
 
 class ServerKeys:
-    """The server keys for one purpose. The active private key is cached in the process."""
+    """The server keys for one purpose. Their private keys are cached in the process."""
 
     def __init__(self, secret_keys: Sequence[str], purpose: KeyPurpose) -> None:
         self.purpose = purpose
         self._encryptor = Encryptor(secret_keys, encryption_purpose(purpose))
-        self._cached_key: tuple[str, OKPKey] | None = None
+        self._private_keys: dict[str, OKPKey] = {}
 
-    def get_signing_key(self, session: Session, now: datetime) -> tuple[str, OKPKey]:
+    def get_active_key(self, session: Session, now: datetime) -> tuple[str, OKPKey]:
         """Return the id and private key of the active key, creating a key if there is none.
 
         Raises:
@@ -63,14 +65,20 @@ class ServerKeys:
         if row is None:
             lock_keys(session)
             row = self._find_active_row(session, now)
-        signing_key = self._cached_key
         if row is None:
-            signing_key = self.create(session, now)
-        elif signing_key is None or signing_key[0] != row.kid:
-            private = self._encryptor.decrypt(row.private_encrypted, row.kid)
-            signing_key = row.kid, OKPKey.import_key(json.loads(private))
-        self._cached_key = signing_key
-        return signing_key
+            return self.create(session, now)
+        return row.kid, self.decrypt_private_key(row.kid, row.private_encrypted)
+
+    def decrypt_private_key(self, kid: str, encrypted: bytes) -> OKPKey:
+        """Return a private key, and cache it. Raises DecryptionFailed."""
+        if kid not in self._private_keys:
+            private = self._encryptor.decrypt(encrypted, kid)
+            self._private_keys[kid] = OKPKey.import_key(json.loads(private))
+        return self._private_keys[kid]
+
+    def find_private_key(self, kid: str) -> OKPKey | None:
+        """Return a private key from the cache, or None."""
+        return self._private_keys.get(kid)
 
     def check_decryptable(self, session: Session, now: datetime) -> None:
         """Check that the active key can be decrypted, without creating a key if there is none."""
@@ -99,6 +107,7 @@ class ServerKeys:
             )
         )
         session.flush()
+        self._private_keys[kid] = key
         return kid, key
 
     def retire(self, session: Session, keys: Iterable[ServerKey], now: datetime) -> None:
@@ -237,7 +246,7 @@ def _create_successor(
     old = [key for key in keys.list_live(session, now) if key.signs_until is None]
     if old:
         # This fails unless our secret keys match those of the servers.
-        keys.get_signing_key(session, now)
+        keys.get_active_key(session, now)
     keys.retire(session, old, now)
     kid, _ = keys.create(session, now)
     record(session, None, audit, Action.KEYS_ROTATE, kid, reason=f"{keys.purpose} key")
@@ -259,6 +268,7 @@ class IssuedToken:
     access_token: str = field(repr=False)
     expires_in_seconds: int
     scopes: tuple[Scope, ...]
+    signing_key: SigningKey | None
 
 
 class TokenKeys:
@@ -279,7 +289,7 @@ class TokenKeys:
     ) -> IssuedToken:
         """Issue an access token. The caller must have checked that the client may have the scopes."""
         now = database_now(session)
-        kid, key = self.keys.get_signing_key(session, now)
+        kid, key = self.keys.get_active_key(session, now)
         sorted_scopes = tuple(sorted(scopes, key=str))
         issued_at = int(to_unix_time(now))
         claims = Claims(
@@ -295,19 +305,31 @@ class TokenKeys:
             follows_grants=follows_grants,
         )
         token = sign(claims, issuer=self.issuer, key=key)
-        return IssuedToken(token, LIFETIME_SECONDS, sorted_scopes)
+        return IssuedToken(token, LIFETIME_SECONDS, sorted_scopes, derive_signing_key(claims, key))
 
-    def ensure_signing_key(self, session: Session) -> None:
-        """Create a signing key if there is none. Raises DecryptionFailed if it cannot be decrypted."""
-        self.keys.get_signing_key(session, database_now(session))
+    def find_signing_key(self, claims: Claims) -> SigningKey | None:
+        """Return the signing key of a token that `load_public_keys` has verified, if it has one."""
+        server_key = self.keys.find_private_key(claims.kid)
+        return None if server_key is None else derive_signing_key(claims, server_key)
+
+    def ensure_active_key(self, session: Session) -> None:
+        """Create a server key if there is none. Raises DecryptionFailed if it cannot be decrypted."""
+        self.keys.get_active_key(session, database_now(session))
 
     def load_public_keys(self, session: Session) -> Mapping[str, OKPKey]:
-        """Return the public keys that currently verify access tokens, by key id."""
+        """Return the public keys that currently verify access tokens, by key id.
+
+        This also caches their private keys, so that `find_signing_key` needs no statement.
+        """
         keys = self.keys.list_live(session, database_now(session))
+        for key in keys:
+            # Without its secret key, a server still accepts the requests that need no signature.
+            with suppress(DecryptionFailed):
+                self.keys.decrypt_private_key(key.kid, key.private_encrypted)
         return {key.kid: OKPKey.import_key(json.loads(key.public_jwk)) for key in keys}
 
     def public_key_set(self, session: Session) -> dict[str, Any]:
         """Return the JWK set (RFC 7517, section 5) of all live token and webhook keys."""
         now = database_now(session)
-        self.keys.get_signing_key(session, now)
+        self.keys.get_active_key(session, now)
         return {"keys": [json.loads(key.public_jwk) for key in list_server_keys(session, now)]}

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
 from restante.models.accounts import Client, GrantedScope, Tenant, TenantStatus
-from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
+from restante.models.auth import Credential, RevokedToken, ServerKey
 from restante.models.database import DatabaseEpoch
 from restante.models.types import AnySelect, as_stored
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scopes
@@ -36,7 +36,7 @@ class RowKind(IntEnum):
     GRANT = 1
     REVOKED_TOKEN = 2
     SERVER_KEY = 3
-    SIGNING_KEY = 4
+    EPOCH = 4
 
 
 RowKey = tuple[int, bytes | None, str | None]
@@ -137,10 +137,10 @@ class Snapshot:
     Attributes:
         now: The database's clock as Unix time, or None if no token has an account.
         projects_revisions: The `projects_revision` of each token's tenant, by credential id.
-        signing_keys: The start of the database's epoch, by the id of each live signing key.
+        epoch_started_at: When the database was created or last restored, if that was requested.
     """
 
-    __slots__ = ("_accounts", "_grants", "_rows", "now", "projects_revisions", "signing_keys")
+    __slots__ = ("_accounts", "_grants", "_rows", "epoch_started_at", "now", "projects_revisions")
 
     def __init__(self, rows: Sequence[tuple[Any, ...]], offset: timedelta) -> None:
         self._accounts: dict[bytes, Account] = {}
@@ -148,15 +148,15 @@ class Snapshot:
         self._grants: dict[bytes, list[RowKey]] = {}
         self.now: float | None = None
         self.projects_revisions: dict[bytes, bytes | None] = {}
-        self.signing_keys: dict[bytes, datetime | None] = {}
+        self.epoch_started_at: datetime | None = None
         for row in rows:
             if row[0] == RowKind.ACCOUNT:
                 _, credential_id, *account, revision, now = row
                 self._accounts[credential_id] = Account(*account)
                 self.projects_revisions[credential_id] = revision
                 self.now = self.now or to_unix_time(now + offset)
-            elif row[0] == RowKind.SIGNING_KEY:
-                self.signing_keys[row[1]] = row[-1]
+            elif row[0] == RowKind.EPOCH:
+                self.epoch_started_at = row[-1]
             else:
                 self._rows.add(row[:3])
                 if row[0] == RowKind.GRANT:
@@ -172,31 +172,30 @@ class Snapshot:
 
 
 def load_snapshot(
-    session: Session, tokens: Collection[TokenLookup], signing_key_ids: Collection[bytes] = ()
+    session: Session, tokens: Collection[TokenLookup], *, with_epoch: bool = False
 ) -> Snapshot:
-    """Read the state of the tokens and the signing keys now."""
+    """Read the state of the tokens now. Only a signed request needs `with_epoch`."""
     offset = clock_offset(session)
-    statement, values = _bind(tokens, signing_key_ids, offset)
+    statement, values = _STATE_WITH_EPOCH if with_epoch else _STATE, _bind(tokens, offset)
     return Snapshot(statement.rows(session, values), offset)
 
 
 def defer_snapshot(
     session: Session,
     tokens: Collection[TokenLookup],
-    signing_key_ids: Collection[bytes],
     on_snapshot: Callable[[Snapshot], None],
+    *,
+    with_epoch: bool = False,
 ) -> None:
     """Read the same as `load_snapshot`, in the round trip of the session's next statement."""
     offset = clock_offset(session)
-    statement, values = _bind(tokens, signing_key_ids, offset)
+    statement, values = _STATE_WITH_EPOCH if with_epoch else _STATE, _bind(tokens, offset)
     statement.defer_read(session, values, lambda rows: on_snapshot(Snapshot(rows, offset)))
 
 
-def _bind(
-    tokens: Collection[TokenLookup], signing_key_ids: Collection[bytes], offset: timedelta
-) -> tuple[CompiledStatement[tuple[Any, ...]], dict[str, Any]]:
+def _bind(tokens: Collection[TokenLookup], offset: timedelta) -> dict[str, Any]:
     claims = [token.claims for token in tokens]
-    values: dict[str, Any] = {
+    return {
         "credential_ids": list({each.credential_id for each in claims}),
         "principal_ids": list({each.principal_id for each in claims}),
         "token_ids": [each.token_id for each in claims],
@@ -205,9 +204,6 @@ def _bind(
         "all_grants": int(any(each.follows_grants for each in claims)),
         "offset": offset // _MICROSECOND,
     }
-    if not signing_key_ids:
-        return _STATE, values
-    return _STATE_WITH_SIGNING_KEYS, {**values, "key_ids": list(signing_key_ids)}
 
 
 def _select_row(kind: RowKind, row_id: Any, name: Any, at: Any = None) -> AnySelect:
@@ -267,20 +263,6 @@ _TOKEN_ROWS = (
         _in(ServerKey.kid, "kids"), _is_not_past(ServerKey.verifies_until)
     ),
 )
-_SIGNING_KEYS = (
-    _select_row(
-        RowKind.SIGNING_KEY,
-        SigningKey.key_id,
-        None,
-        select(DatabaseEpoch.started_at).scalar_subquery(),
-    )
-    .join(Credential, Credential.credential_id == SigningKey.credential_id)
-    .where(
-        _in(SigningKey.key_id, "key_ids"),
-        SigningKey.revoked_at.is_(None),
-        _is_not_past(SigningKey.expires_at),
-        Credential.revoked_at.is_(None),
-    )
-)
+_EPOCH = _select_row(RowKind.EPOCH, None, None, DatabaseEpoch.started_at)
 _STATE = CompiledStatement(union_all(_ACCOUNTS, *_TOKEN_ROWS))
-_STATE_WITH_SIGNING_KEYS = CompiledStatement(union_all(_ACCOUNTS, *_TOKEN_ROWS, _SIGNING_KEYS))
+_STATE_WITH_EPOCH = CompiledStatement(union_all(_ACCOUNTS, *_TOKEN_ROWS, _EPOCH))

@@ -117,7 +117,7 @@ class KeyPurpose(StrEnum):
 
 
 class ServerKey(Model):
-    """One of the server's own signing keys."""
+    """One of the keys with which the server signs access tokens and webhooks."""
 
     __tablename__ = "restante_server_key"
 
@@ -403,54 +403,13 @@ class RevokedToken(Model):
     )
 
 
-class Algorithm(StrEnum):
-    """The supported signature algorithms, named as in RFC 9421, section 6.2."""
-
-    HMAC_SHA256 = "hmac-sha256"
-    ED25519 = "ed25519"
-    ECDSA_P256_SHA256 = "ecdsa-p256-sha256"
-    RSA_PSS_SHA512 = "rsa-pss-sha512"
-
-
-class SigningKey(Resource):
-    """One key that a client signs requests with."""
-
-    __tablename__ = "restante_signing_key"
-    prefix = Prefix.KEY
-
-    key_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    principal_id: Mapped[bytes] = mapped_column(Id)
-    credential_id: Mapped[bytes] = mapped_column(Id)
-    """The key stops working when this credential does."""
-    algorithm: Mapped[Algorithm] = mapped_column(enum_text(Algorithm, 24))
-    secret_encrypted: Mapped[bytes | None] = mapped_column(Blob)
-    """Set for hmac-sha256."""
-    public_jwk: Mapped[Mapping[str, str] | None] = mapped_column(_Jwk)
-    """Set for every other algorithm."""
-    created_at: Mapped[datetime]
-    expires_at: Mapped[datetime | None]
-    """NULL means that the key is valid until it is revoked."""
-    revoked_at: Mapped[datetime | None]
-
-    __table_args__ = (
-        CheckConstraint(
-            "(secret_encrypted IS NULL) <> (public_jwk IS NULL)", name="secret_or_public_key"
-        ),
-        # These two find the keys of a client and of a credential.
-        Index(None, "principal_id"),
-        Index(None, "credential_id"),
-        # These two find rows to prune.
-        Index(None, "expires_at"),
-        Index(None, "revoked_at"),
-    )
-
-
 class SignatureNonce(Model):
     """One nonce that has been used. It prevents a replay."""
 
     __tablename__ = "restante_signature_nonce"
 
     key_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    """The id of the signing key, which is also the id of its access token."""
     nonce_hash: Mapped[bytes] = mapped_column(Hash, primary_key=True)
     expires_at: Mapped[datetime]
     """The signature's expiry plus the allowed clock skew."""

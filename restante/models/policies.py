@@ -29,7 +29,6 @@ from restante.models.auth import (
     RevokedToken,
     ServerKey,
     SignatureNonce,
-    SigningKey,
     UsedAssertion,
 )
 from restante.models.base import Model
@@ -195,8 +194,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     OAuthClient: Policy(_NO_TENANT, PrunedBy.CLEANUP),
     UsedAssertion: Policy(_CLIENT, PrunedBy.CLEANUP),
     RevokedToken: Policy(_CLIENT, PrunedBy.CLEANUP),
-    SigningKey: Policy(_CLIENT, PrunedBy.CLEANUP),
-    SignatureNonce: Policy(_via(SigningKey.key_id), PrunedBy.CLEANUP),
+    SignatureNonce: Policy(_NO_TENANT, PrunedBy.CLEANUP),
     # Inboxes and events
     Inbox: Policy(_TENANT, _ONE_PER_AGENT, suspends=True),
     ScheduledEvent: Policy(_RECIPIENT, PrunedBy.TIMERS),

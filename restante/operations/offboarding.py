@@ -12,7 +12,6 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import get_client, removed_error, revoke_access, save_client_status
 from restante.audit.entries import Action
-from restante.auth.signatures.signing_keys import revoke_all_keys
 from restante.bulk.jobs import insert_job
 from restante.callbacks.registration.manage import remove_agent_callbacks
 from restante.coordination.offboarding import release_rooms
@@ -66,7 +65,6 @@ def set_status(
         pause_schedules(session, admin, client.public_id)
     if status is ClientStatus.REMOVED:
         release_rooms(session, admin.tenant_id, client.id, client.public_id)
-        revoke_all_keys(session, client.id)
         remove_agent_callbacks(session, admin.tenant_id, client.id)
         revoke_access(session, client)
     action = _ACTIONS[kind, status]

@@ -15,13 +15,12 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.auth import server_keys
-from restante.auth.signatures import signing_keys
 from restante.callbacks import secrets as callback_secrets
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.ids import Prefix, encode_id
 from restante.member_notifications import channels
 from restante.members import oidc_state
-from restante.models.auth import KeyPurpose, ServerKey, SigningKey
+from restante.models.auth import KeyPurpose, ServerKey
 from restante.models.callbacks import Callback, CallbackSecret
 from restante.models.members import MemberChannel, OidcTransaction
 from restante.models.sources import SourceSecret
@@ -51,12 +50,6 @@ ENCRYPTED_COLUMNS = (
         ServerKey.kid,
         purpose=lambda row: server_keys.encryption_purpose(row.purpose),
         context=lambda row: str(row.kid),
-    ),
-    EncryptedColumn(
-        SigningKey.secret_encrypted,
-        SigningKey.key_id,
-        purpose=lambda _: signing_keys.SIGNING_KEY_ENCRYPTION_PURPOSE,
-        context=lambda row: encode_id(Prefix.KEY, row.key_id),
     ),
     EncryptedColumn(
         OidcTransaction.verifier_encrypted,
@@ -151,7 +144,7 @@ def reencrypt_batch(
 def check_secret_keys(session: Session, secret_keys: Sequence[str]) -> None:
     """Raise DecryptionFailed unless the keys belong to this database. This changes nothing.
 
-    The active signing key decides, as it does when a server starts. In a database that was never
+    The active server key decides, as it does when a server starts. In a database that was never
     served, any other secret does.
     """
     keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from restante.errors import RestanteError
-from restante.models.accounts import Client, PrincipalKind
+from restante.models.accounts import Client
 from restante.models.auth import GRANTED
 from restante.permissions.scopes import (
     DEFAULT_PROJECT,
     ProjectScope,
     Scope,
-    ScopeAction,
     TenantScope,
     covers,
     parse_scope,
@@ -19,6 +18,10 @@ from restante.permissions.scopes import (
 )
 
 MAX_SCOPES = 50
+_NO_GRANTS = (
+    "This client has no scope in any project. Ask an administrator to grant scopes with "
+    "`restante agent grant`, or under Scopes in the console."
+)
 
 
 class InvalidScope(RestanteError):
@@ -44,39 +47,6 @@ def split_scopes(requested: str | None) -> list[str]:
     return list(dict.fromkeys(requested.split(" ")))
 
 
-def replace_granted(
-    requested: str | None, *, grants: Iterable[Scope], slugs: Collection[str]
-) -> str | None:
-    """Replace `granted` and `granted:PROJECT` in a `scope` parameter with the scopes they stand for.
-
-    `granted` means all of the client's grants, and `granted:PROJECT` those in one project. A client
-    that does not know which calls it will make, such as the MCP proxy, cannot list its scopes.
-
-    Raises:
-        InvalidScope: The parameter is blank, or no scope is left.
-    """
-    if not requested or GRANTED not in requested:
-        return requested
-    granted = expand_grants(grants, slugs)
-    names: list[str] = []
-    for name in split_scopes(requested):
-        if name == GRANTED:
-            names += map(str, granted)
-        elif name.startswith("granted:"):
-            project = name.removeprefix("granted:")
-            names += (
-                str(s) for s in granted if isinstance(s, ProjectScope) and s.project == project
-            )
-        else:
-            names.append(name)
-    if not names:
-        raise InvalidScope(
-            "This client has no grants in the requested projects. Check their spelling, or ask an "
-            "administrator to grant scopes."
-        )
-    return " ".join(names)
-
-
 def replace_default_project(requested: str, slug: str | None) -> str:
     """Replace `~` in each `agent:~:ACTION` of a `scope` parameter with the client's default project.
 
@@ -84,10 +54,7 @@ def replace_default_project(requested: str, slug: str | None) -> str:
         InvalidScope: The client has no default project.
     """
     if slug is None:
-        raise InvalidScope(
-            "This client has no scope in any project. Ask an administrator to grant scopes with "
-            "`restante agent grant`, or under Scopes in the console."
-        )
+        raise InvalidScope(_NO_GRANTS)
     return requested.replace(f":{DEFAULT_PROJECT}:", f":{slug}:")
 
 
@@ -114,29 +81,19 @@ def explain_missing_grant(agent: Client, requested: str, grants: Collection[Scop
     return None
 
 
-def list_publish_scopes(*, grants: Iterable[Scope], slugs: Collection[str]) -> str:
-    """Return an agent's publish scopes as a `scope` parameter, which is empty if it has none."""
-    return " ".join(
-        str(scope)
-        for scope in expand_grants(grants, slugs)
-        if isinstance(scope, ProjectScope) and scope.action is ScopeAction.PUBLISH
-    )
-
-
 def drop_foreign_scopes(names: Iterable[str]) -> list[str]:
     """Remove scopes such as `openid` and `offline_access`, which MCP clients send to any server."""
     return [name for name in names if name.startswith(("agent:", "tenant:"))]
 
 
 def scopes_for_token(
-    requested: str | None, kind: PrincipalKind, *, grants: Iterable[Scope], slugs: Collection[str]
+    requested: str, *, grants: Iterable[Scope], slugs: Collection[str]
 ) -> list[Scope]:
     """Return the scopes of a new token. They never contain `*` or exceed the request.
 
     Args:
-        requested: The `scope` parameter. If it is empty, an agent gets its read and claim scopes,
-            and a service gets everything that it is granted.
-        kind: The kind of client.
+        requested: The `scope` parameter. In it, `granted` means all of the client's grants, and
+            `granted:PROJECT` those in one project.
         grants: The client's grants.
         slugs: The tenant's current projects, to which `*` in a grant expands.
 
@@ -145,34 +102,41 @@ def scopes_for_token(
             many.
     """
     granted = expand_grants(grants, slugs)
-    names = split_scopes(requested)
-    if not names:
-        scopes = [s for s in granted if kind is PrincipalKind.SERVICE or _is_default(s)]
+    scopes = {scope: None for name in split_scopes(requested) for scope in _select(name, granted)}
+    if requested == GRANTED:  # Such a token lists no scopes, so their number has no limit.
         if not scopes:
-            raise InvalidScope(
-                "This client has no default scopes, because it does not have the read or claim "
-                "scope in any project. List the scopes that you need in the scope parameter, or "
-                "ask an administrator to grant them."
-            )
-    else:
-        scopes = []
-        for text in names:
-            scope = parse_scope(text)
-            if scope is None or (isinstance(scope, ProjectScope) and scope.project == "*"):
-                # The text is not echoed, because an OAuth error allows only some characters.
-                raise InvalidScope(
-                    "The scope parameter contains an invalid scope. Use scopes without wildcards, "
-                    "such as agent:shop:read, separated by single spaces."
-                )
-            if scope not in granted:
-                # The response is identical for unknown projects and those of other tenants.
-                raise InvalidScope(
-                    "A requested scope is not granted to this client. Check its spelling, or ask an "
-                    "administrator to grant it."
-                )
-            scopes.append(scope)
+            raise InvalidScope(_NO_GRANTS)
+        return list(scopes)
+    if not scopes:
+        raise InvalidScope(
+            "This client has no grants in the requested projects. Check their spelling, or ask an "
+            "administrator to grant scopes."
+        )
     check_scope_count(scopes)
-    return scopes
+    return list(scopes)
+
+
+def _select(name: str, granted: Collection[Scope]) -> Collection[Scope]:
+    """Return the scopes that one name in a `scope` parameter means. Raises InvalidScope."""
+    if name == GRANTED:
+        return granted
+    if name.startswith("granted:"):
+        project = name.removeprefix("granted:")
+        return [s for s in granted if isinstance(s, ProjectScope) and s.project == project]
+    scope = parse_scope(name)
+    if scope is None or (isinstance(scope, ProjectScope) and scope.project == "*"):
+        # The text is not echoed, because an OAuth error allows only some characters.
+        raise InvalidScope(
+            "The scope parameter contains an invalid scope. Use scopes without wildcards, "
+            "such as agent:shop:read, separated by single spaces."
+        )
+    if scope not in granted:
+        # The response is identical for unknown projects and those of other tenants.
+        raise InvalidScope(
+            "A requested scope is not granted to this client. Check its spelling, or ask an "
+            "administrator to grant it."
+        )
+    return [scope]
 
 
 def check_scope_count(scopes: Collection[object]) -> None:
@@ -216,7 +180,3 @@ def resolve_login_scopes(
     if approved == GRANTED:
         return frozenset(expand_grants(grants, slugs))
     return effective_scopes(parse_scopes(approved.split()), grants=grants, slugs=slugs)
-
-
-def _is_default(scope: Scope) -> bool:
-    return isinstance(scope, ProjectScope) and scope.action in (ScopeAction.READ, ScopeAction.CLAIM)

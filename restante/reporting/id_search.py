@@ -19,7 +19,7 @@ from restante.inbox.events.lookup import (
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.accounts import Client, PrincipalKind, Project, Tenant
 from restante.models.audit import AuditEntry
-from restante.models.auth import Credential, SigningKey
+from restante.models.auth import Credential
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackSecret
 from restante.models.coordination import Assignment
@@ -88,9 +88,8 @@ _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
     ],
     Prefix.KEY: [
         *(
-            _lookup(prefix, Client.principal_id, key)
+            _lookup(prefix, Client.principal_id, Credential.credential_id)
             for prefix in (Prefix.AGENT, Prefix.SERVICE)
-            for key in (Credential.credential_id, SigningKey.key_id)
         ),
         _lookup(Prefix.SOURCE, Source.source_id, SourceSecret.secret_id),
         _lookup(Prefix.CALLBACK, Callback.callback_id, CallbackSecret.secret_id),

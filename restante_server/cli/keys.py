@@ -33,7 +33,7 @@ def keys() -> None:
     "key signed becomes invalid.",
 )
 def keys_rotate(emergency: str | None) -> None:
-    """Replace the signing keys.
+    """Replace the server keys.
 
     The server starts to sign with the new keys after five and a half minutes. The old keys remain
     valid for verification until everything they signed has expired.
@@ -61,11 +61,11 @@ def _describe_rotation(rotation: RotationResult, removed: str | None) -> list[st
             lines.append(f"{label} is used only for verification, until {key.verifies_until} UTC.")
         elif key.purpose in signing:
             lines.append(
-                f"{label} is published. It becomes the signing key when the previous key retires."
+                f"{label} is published. It becomes the active key when the previous key retires."
             )
         else:
             until = "" if key.signs_until is None else f" until {key.signs_until} UTC"
-            lines.append(f"{label} is the signing key{until}.")
+            lines.append(f"{label} is the active key{until}.")
             signing.add(key.purpose)
     return lines
 

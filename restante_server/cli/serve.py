@@ -170,7 +170,7 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
         location = settings.instance, settings.database_url
         epochs.check_seen(*location, database.run(epochs.current))
         epochs.save_seen(*location, database.run(epochs.advance))
-        database.run(TokenKeys(settings.public_url, settings.secret_keys).ensure_signing_key)
+        database.run(TokenKeys(settings.public_url, settings.secret_keys).ensure_active_key)
         if demo and settings.embedded:
             demo_tenant = make_demo(database, settings.instance, settings.public_url)
             if demo_tenant is not None:

@@ -39,8 +39,6 @@ EXPIRY_COLUMNS = (
     (inbox.ClaimRecord.created_at, timedelta(days=2)),
     (auth.SignatureNonce.expires_at, timedelta(0)),
     # Expired and revoked keys can no longer be used.
-    (auth.SigningKey.expires_at, timedelta(days=1)),
-    (auth.SigningKey.revoked_at, timedelta(days=1)),
     (auth.OAuthClient.expires_at, timedelta(0)),
     (auth.UsedAssertion.expires_at, timedelta(0)),
     # Without these rows, a database node with a slower clock would accept them again.

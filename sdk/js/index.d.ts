@@ -1,5 +1,5 @@
 export { Ack, Agent, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./types/agent.js";
-export { catchUp, Client, getDeliveryReport, MemoryView, pages, renderUntrusted, signingKey } from "./types/client.js";
+export { catchUp, Client, getDeliveryReport, MemoryView, pages, renderUntrusted } from "./types/client.js";
 export {
   ApiError, AskFailed, AskTimedOut, ConfigurationError, CursorGone, InboxFull, NotFound,
   RateLimited, RestanteError, StaleClaim, Unreachable, VersionConflict,

@@ -9,6 +9,5 @@ export {
 export { parseJson, stringifyJson } from "./lib/json.js";
 export { version } from "./lib/platform.js";
 export { Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
-export { signingKey } from "./lib/signing.js";
 export { catchUp, MemoryView, pages } from "./lib/sync.js";
 export { renderUntrusted } from "./lib/untrusted.js";

@@ -89,7 +89,7 @@ def test_blueprints_open_no_transaction_by_hand() -> None:
 def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
     """A nested transaction deadlocks on SQLite and takes a second connection elsewhere."""
     opens = (
-        *(".database.run", ".load_caller", ".authenticator.reload", ".find_signing_key"),
+        *(".database.run", ".load_caller", ".authenticator.reload"),
         *("identify", "authenticate_claims", "confirm_now", "check_signature"),
         *("flow.start", "flow.finish"),
         *(f"challenger.{verb}" for verb in ("register", "again", "change", "activate")),

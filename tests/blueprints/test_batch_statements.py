@@ -55,7 +55,7 @@ OUTCOMES: dict[str, tuple[str, Fields]] = {
     "rejection": ("reject", lambda n: {"reason": f"Reason {n}."}),
     "renewal": ("renew", lambda n: {"lease_seconds": 600 + n, "progress": {"step": n}}),
 }
-_CACHED_TABLES = re.compile("restante_(presence|grant|signing_key|server_key)")
+_CACHED_TABLES = re.compile("restante_(presence|grant|server_key)")
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from restante.auth.authenticator import CallerChanged
 from restante.auth.rate_limits import RateLimiter
 from restante.ids import new_id
 from restante.models.accounts import Client, GrantedScope, Tenant
-from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
+from restante.models.auth import Credential, RevokedToken, ServerKey
 from restante.storage.clock import database_now
 from tests.blueprints.support.problems import problem
 from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
@@ -124,19 +124,6 @@ def test_lost_grant_and_new_signature_requirement_apply_to_the_next_request(
     assert problem(alice.get("A/inbox")) == (403, "insufficient-scope")
     execute(world, update(Tenant).values(require_signatures=True))
     assert problem(alice.post("A/inbox/claim", {})) == (401, "signature-missing")
-
-
-@pytest.mark.parametrize("column", ["revoked_at", "expires_at"])
-def test_ended_signing_key_is_rejected_on_the_next_request(
-    world: World, alice: Caller, column: str
-) -> None:
-    signer = create_signer(alice)
-    assert signed(alice, signer, "GET", "A/inbox").status_code == 200
-    execute(world, update(SigningKey).values({column: PAST}))
-    assert problem(signed(alice, signer, "GET", "A/inbox")) == (
-        401,
-        "signature-unknown-key",
-    )
 
 
 def test_repeated_transaction_uses_the_nonce_and_the_rate_limit_once(

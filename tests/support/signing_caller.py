@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from werkzeug.test import TestResponse
 
 from tests.support.http_client import HttpClient, bearer
-from tests.support.signer import Signer, public_jwk
+from tests.support.signer import Signer
 from tests.support.world import Caller
 
 
@@ -36,10 +36,6 @@ class SigningCaller:
         return self.caller.client.open(target, method=method, headers=fields, data=body)
 
 
-def add_signing_key(caller: Caller, private_key: Any = None) -> SigningCaller:
-    """Register the key's public half. Without a key, the server generates a shared secret."""
-    body = {"public_jwk": public_jwk(private_key)} if private_key else None
-    response = caller.post("A/signing-keys", body)
-    assert response.status_code == 201, response.text
-    created: Any = response.json
-    return SigningCaller(caller, created["key_id"], private_key or created["secret"])
+def sign_as(caller: Caller) -> SigningCaller:
+    """Return a caller that signs with the key of its token."""
+    return SigningCaller(caller, *caller.signing_key)

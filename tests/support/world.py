@@ -45,6 +45,8 @@ class Caller:
     id: str
     secret: str
     token: str = ""
+    signing_key: tuple[str, str] = field(default=("", ""), kw_only=True)
+    """The ID and the secret of the key that came with the token."""
 
     @property
     def basic(self) -> dict[str, str]:
@@ -60,7 +62,12 @@ class Caller:
 
     def signed_in(self, scope: str | None = None) -> Self:
         """Return a copy with a new token for the space-separated scopes, or the default ones."""
-        return replace(self, token=_read_json(self.request_token(scope), 200)["access_token"])
+        return self.with_grant(_read_json(self.request_token(scope), 200))
+
+    def with_grant(self, grant: dict[str, Any]) -> Self:
+        """Return a copy with the token and the signing key of a token response."""
+        key = grant.get("signing_key_id", ""), grant.get("signing_key", "")
+        return replace(self, token=grant["access_token"], signing_key=key)
 
     def call(self, method: str, path: str, **given: Any) -> TestResponse:
         """Send a request. Keyword arguments go to the test client."""
@@ -151,7 +158,8 @@ class World:
 
     def narrowed(self, caller: Caller, scopes: list[str]) -> Caller:
         """Return a copy of the caller with a new token for these scopes."""
-        made = replace(caller, token=self.token(caller, scopes))
+        made = replace(caller)
+        self._renew(made, scopes)
         self.signed_in.append((made, scopes))
         return made
 
@@ -164,7 +172,11 @@ class World:
         pass_time(self.state.database, seconds)
         if seconds > LIFETIME_SECONDS / 2:
             for caller, scopes in self.signed_in:
-                caller.token = self.token(caller, scopes)
+                self._renew(caller, scopes)
+
+    def _renew(self, caller: Caller, scopes: list[str]) -> None:
+        renewed = replace(caller, client=self.client).signed_in(" ".join(scopes))
+        caller.token, caller.signing_key = renewed.token, renewed.signing_key
 
 
 @contextmanager

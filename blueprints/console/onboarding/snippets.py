@@ -88,16 +88,17 @@ _LISTEN_NOTE = (
     "The command prints and acknowledges each event. To run your own program for each event, "
     "replace --print with --exec COMMAND."
 )
-_CURL_TOKEN = r"""TOKEN=$(curl -fsS "$RESTANTE_URL/oauth/token" -d grant_type=client_credentials \
+_CURL_POST = r"""TOKEN=$(curl -fsS "$RESTANTE_URL/oauth/token" -d grant_type=client_credentials \
   -u "$RESTANTE_CLIENT_ID:$RESTANTE_CLIENT_SECRET" | jq -r .access_token)
-"""
-_CURL_POST = r"""post() {
+post() {
   curl -sS --fail-with-body "$RESTANTE_URL/api/v1/agents/me/$1" -d "$2" \
     -H "Authorization: Bearer $TOKEN" -H "Content-Type: application/json"
 }"""
-_CURL_SIGNED_POST = r"""KEY=$(curl -sS "$RESTANTE_URL/api/v1/agents/me/signing-keys" -d '{}' \
-  -H "Authorization: Bearer $TOKEN" -H "Content-Type: application/json")
-KEY_ID=$(printf %s "$KEY" | jq -r '.key_id // error(.detail)')
+_CURL_SIGNED_POST = r"""GRANT=$(curl -fsS "$RESTANTE_URL/oauth/token" -d grant_type=client_credentials \
+  -u "$RESTANTE_CLIENT_ID:$RESTANTE_CLIENT_SECRET")
+TOKEN=$(printf %s "$GRANT" | jq -r .access_token)
+KEY_ID=$(printf %s "$GRANT" | jq -r .signing_key_id)
+KEY=$(printf %s "$GRANT" | jq -r .signing_key)
 post() {
   digest="sha-256=:$(printf %s "$2" | openssl dgst -sha256 -binary | base64):"
   now=$(date +%s)
@@ -107,7 +108,7 @@ post() {
   signature=$(printf '"%s": %s\n"%s": %s\n"%s": %s\n"%s": %s\n"%s": %s' \
     @method POST @authority "${RESTANTE_URL#*://}" @path "/api/v1/agents/me/$1" \
     content-digest "$digest" @signature-params "$params" |
-    openssl dgst -sha256 -binary -hmac "$(printf %s "$KEY" | jq -r .secret)" | base64)
+    openssl dgst -sha256 -binary -hmac "$KEY" | base64)
   curl -sS --fail-with-body "$RESTANTE_URL/api/v1/agents/me/$1" -d "$2" \
     -H "Authorization: Bearer $TOKEN" -H "Content-Type: application/json" \
     -H "Content-Digest: $digest" -H "Signature-Input: sig1=$params" \
@@ -211,15 +212,15 @@ def _build_login_step(details: ConnectionDetails) -> Step:
 def _build_curl_steps(*, must_sign: bool) -> tuple[Step, Step]:
     if must_sign:
         setup = Step(
-            "Get an access token and a signing key",
-            _CURL_TOKEN + _CURL_SIGNED_POST,
+            "Get an access token and its signing key",
+            _CURL_SIGNED_POST,
             "This tenant requires signed requests (RFC 9421), so you need jq and OpenSSL. The "
-            "token lasts 10 minutes. The key lasts 24 hours, and an agent can have four keys.",
+            "token and its key last 10 minutes.",
         )
     else:
         setup = Step(
             "Get an access token",
-            _CURL_TOKEN + _CURL_POST,
+            _CURL_POST,
             "You need jq. The token lasts 10 minutes.",
         )
     return setup, Step("Claim and acknowledge one event", _CURL_CLAIM)

@@ -22,9 +22,9 @@ from sqlalchemy.orm import Session
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.oauth.login_clients import find_document_host
-from restante.auth.signatures.jwk import PublicKey, VerifyingKey, parse_jwk, thumbprint
+from restante.auth.signatures.jwk import Algorithm, PublicKey, VerifyingKey, parse_jwk, thumbprint
 from restante.ids import Prefix, encode_id
-from restante.models.auth import PUBLIC_JWK, Algorithm, UsedAssertion
+from restante.models.auth import PUBLIC_JWK, UsedAssertion
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.tokens import decode_base64url, hash_secret
 

@@ -34,7 +34,6 @@ from restante.models.auth import (
     Credential,
     Login,
     RefreshToken,
-    SigningKey,
 )
 from restante.permissions.scopes import Scope, parse_scope, parse_scopes
 from restante.permissions.token_scopes import (
@@ -324,7 +323,6 @@ def prune_families(session: Session) -> int:
     expired = select(Login.family_id).where(Login.expires_at < cutoff)
     expired_ids = session.scalars(expired.order_by(Login.expires_at).limit(BATCH_SIZE)).all()
     if expired_ids:
-        session.execute(delete(SigningKey).where(SigningKey.credential_id.in_(expired_ids)))
         delete_credentials(session, expired_ids)
         session.execute(delete(Login).where(Login.family_id.in_(expired_ids)))
     return len(expired_ids)

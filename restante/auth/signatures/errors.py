@@ -46,7 +46,7 @@ class SignatureWindowTooLong(SignatureError):
 
 
 class SignatureUnknownKey(SignatureError):
-    """The signature's `keyid` is not an active signing key of this agent."""
+    """The signature's `keyid` is not the `signing_key_id` of the request's access token."""
 
 
 class SignatureAlgMismatch(SignatureError):

@@ -11,6 +11,7 @@ import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from functools import cache
 from math import gcd, isqrt, prod
 from typing import Any
@@ -18,8 +19,17 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from http_message_signatures import HTTPSignatureAlgorithm, algorithms
 
-from restante.models.auth import Algorithm
 from restante.tokens import encode_base64url
+
+
+class Algorithm(StrEnum):
+    """The supported signature algorithms, named as in RFC 9421, section 6.2."""
+
+    HMAC_SHA256 = "hmac-sha256"
+    ED25519 = "ed25519"
+    ECDSA_P256_SHA256 = "ecdsa-p256-sha256"
+    RSA_PSS_SHA512 = "rsa-pss-sha512"
+
 
 _VERIFIERS: dict[Algorithm, type[HTTPSignatureAlgorithm]] = {
     Algorithm.HMAC_SHA256: algorithms.HMAC_SHA256,
@@ -31,23 +41,16 @@ _VERIFIERS: dict[Algorithm, type[HTTPSignatureAlgorithm]] = {
 
 @dataclass(frozen=True, slots=True)
 class VerifyingKey:
-    """A key that verifies signatures with one algorithm.
-
-    `since` is the Unix time from which all of the key's used nonces are on record. An older
-    signature may have been used in a period that was lost when a backup was restored.
-    """
+    """A key that verifies signatures with one algorithm."""
 
     key_id: str
     algorithm: Algorithm
     verifier: HTTPSignatureAlgorithm
-    since: float = 0.0
 
     @classmethod
-    def from_material(
-        cls, key_id: str, algorithm: Algorithm, material: Any, *, since: float = 0.0
-    ) -> VerifyingKey:
+    def from_material(cls, key_id: str, algorithm: Algorithm, material: Any) -> VerifyingKey:
         """Build a key from the bytes of a shared secret, or from a `cryptography` public key."""
-        return cls(key_id, algorithm, _VERIFIERS[algorithm](public_key=material), since)
+        return cls(key_id, algorithm, _VERIFIERS[algorithm](public_key=material))
 
     def verifies(self, signature: bytes, content: bytes) -> bool:
         """Return whether this key made the signature over the content."""

@@ -10,6 +10,7 @@ import hashlib
 import hmac
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
@@ -20,7 +21,7 @@ from restante.auth.signatures.base import ParsedSignature, RawRequest
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.ids import Prefix, decode_id
 from restante.models.auth import SignatureNonce
-from restante.storage.clock import from_unix_time
+from restante.storage.clock import from_unix_time, to_unix_time
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.statements import BulkInsert
 from restante.tokens import hash_secret
@@ -120,18 +121,21 @@ def check_window(parameters: SignatureParameters, now: float) -> None:
     if parameters.created > now + SKEW_SECONDS:
         raise errors.SignatureNotYetValid(
             f"The signature's `created` time ({parameters.created}) is more than {SKEW_SECONDS} "
-            "seconds in the future. Check the client's clock, then sign the request again."
+            "seconds in the future. Check the client's clock, then sign the request again.",
+            server_time=int(now),
         )
     if parameters.expires < now:
         raise errors.SignatureExpired(
             f"The signature's `expires` time ({parameters.expires}) has passed. Sign the request "
-            "again. If that fails, check the client's clock."
+            "again. If that fails, check the client's clock.",
+            server_time=int(now),
         )
 
 
-def check_not_before(parameters: SignatureParameters, since: float) -> None:
-    """Raise SignatureNonceReplayed if the signature is older than the record of used nonces."""
-    if parameters.created < since:
+def check_after_restore(parameters: SignatureParameters, epoch_started_at: datetime | None) -> None:
+    """Raise SignatureNonceReplayed if the signature is older than a restore, which loses nonces."""
+    # Allow one second, because clients round `created` down to whole seconds.
+    if epoch_started_at is not None and parameters.created < to_unix_time(epoch_started_at) - 1:
         raise errors.SignatureNonceReplayed
 
 
@@ -152,11 +156,11 @@ def verify(
     Args:
         message: The request as it was sent.
         now: The current Unix time.
-        find_key: Returns the caller's live key with the given id, or None.
+        find_key: Returns the token's key if it has the given id, or None.
         read_content: Returns the raw body. It is called only after the signature has been verified.
 
     Raises:
-        SignatureError: The signature is missing, invalid or older than the stored nonces.
+        SignatureError: The signature is missing or invalid.
         DigestError: The digest is invalid or does not match the body.
     """
     signature = signature_base.read_signature(message.headers)
@@ -172,22 +176,17 @@ def verify(
     if not key.verifies(signature.signature, base):
         raise errors.SignatureInvalid
     check_digest(message.headers["content-digest"], read_content())
-    check_not_before(parameters, key.since)
     return parameters
-
-
-def unknown_key_error() -> errors.SignatureUnknownKey:
-    """Return the error for a `keyid` that is unknown, expired or revoked."""
-    return errors.SignatureUnknownKey(
-        "The signature's `keyid` is not an active signing key of this agent. Create a new "
-        "signing key, then sign the request again."
-    )
 
 
 def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> VerifyingKey:
     key = find_key(parameters.keyid)
     if key is None:
-        raise unknown_key_error()
+        raise errors.SignatureUnknownKey(
+            "The signature's `keyid` does not belong to the request's access token. Sign with the "
+            "`signing_key_id` and `signing_key` that POST /oauth/token returned with this token. "
+            "If you use an SDK, upgrade it."
+        )
     if parameters.alg is not None and parameters.alg != key.algorithm:
         raise errors.SignatureAlgMismatch(
             f"The signature's `alg` does not match its key. Use {key.algorithm}, or omit `alg`."

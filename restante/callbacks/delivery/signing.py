@@ -57,9 +57,7 @@ def build_message(
 ) -> Message:
     """Return an empty message with the callback's current keys and settings."""
     now = database_now(session)
-    signer = WebhookKeys(
-        *keys.get_signing_key(session, now), store.load_live(session, hook.id, now)
-    )
+    signer = WebhookKeys(*keys.get_active_key(session, now), store.load_live(session, hook.id, now))
     return Message("", b"", signer, now, hook.timeout_seconds, store.read_headers(hook))
 
 

@@ -2,6 +2,7 @@
 import { parseObject } from "./encoding.js";
 import * as errors from "./errors.js";
 import { errorFromProblem, errorFromResponse, parseRetryAfter } from "./http.js";
+import { importSigningKey } from "./signing.js";
 
 const ERROR_BY_CODE = { invalid_client: errors.InvalidClient, invalid_scope: errors.InvalidScope };
 /**
@@ -35,7 +36,7 @@ export class SecretCredentials {
       authorization: `Basic ${btoa([this.principalId, this.#secret].map(encodeURIComponent).join(":"))}`,
     };
     const request = { url: `${core.baseUrl}/oauth/token`, headers, body: form.toString() };
-    const response = await core.requestCredential(request, "access_token", errorFromTokenResponse);
+    const response = await core.requestToken(request, errorFromTokenResponse);
     return parseToken(parseObject(response.text), response.sentAt);
   }
 }
@@ -69,11 +70,11 @@ export class TokenCache {
   #tokens = new Map();
   #pending = new Map();
 
-  /** Return an access token other than `rejected`. With `fresh`, always get a newly issued token. */
-  async get(core, scope, { rejected = null, fresh = false } = {}) {
+  /** Return a token, as from parseToken(), whose value is not `rejected`. */
+  async get(core, scope, rejected = null) {
     const cached = this.#tokens.get(scope);
-    if (!fresh && cached && cached.value !== rejected && core.clock.now() < cached.refreshAt) return cached.value;
-    const mustBeNew = fresh || rejected !== null;
+    if (cached && cached.value !== rejected && core.clock.now() < cached.refreshAt) return cached;
+    const mustBeNew = rejected !== null;
     const key = `${mustBeNew} ${scope}`;
     if (!this.#pending.has(key)) {
       this.#pending.set(
@@ -111,12 +112,15 @@ export class TokenCache {
       );
     });
     this.#tokens.set(scope, token);
-    return token.value;
+    return token;
   }
 }
 
-/** Return {value, scopes, refreshAt}. A token is refreshed a minute before expiry, or after 80% of a short lifetime. */
-function parseToken(body, requestedAt) {
+/**
+ * Return {value, scopes, issuer, signingKey, refreshAt}. Only an agent's token has a signing key. A token is refreshed a
+ * minute before expiry, or after 80% of a short lifetime.
+ */
+async function parseToken(body, requestedAt) {
   // A page's backend passes this error on. As an UnexpectedResponse it would be retried forever.
   if (body?.error === "invalid_scope") throw new errors.InvalidScope(body.error, body.error_description);
   const value = body?.access_token;
@@ -126,7 +130,19 @@ function parseToken(body, requestedAt) {
   }
   const lifetime = Number(body.expires_in ?? 300);
   const scopes = String(body.scope ?? "").split(" ");
-  return { value, scopes, refreshAt: requestedAt + Math.max(lifetime - 60, lifetime * 0.8) };
+  const { signing_key_id: keyId, signing_key: secret } = body;
+  const signingKey = keyId && secret ? await importSigningKey(keyId, secret) : null;
+  const refreshAt = requestedAt + Math.max(lifetime - 60, lifetime * 0.8);
+  return { value, scopes, issuer: findIssuer(value), signingKey, refreshAt };
+}
+
+/** Return the `iss` claim (RFC 9068), which is the server's public URL, or undefined. */
+function findIssuer(accessToken) {
+  try {
+    return JSON.parse(atob(accessToken.split(".")[1].replaceAll("-", "+").replaceAll("_", "/"))).iss;
+  } catch {
+    return undefined;
+  }
 }
 
 /** Return the error for an unsuccessful token response (RFC 6749 5.2). A gateway's JSON is not an OAuth error. */

@@ -6,7 +6,7 @@ import { ConfigurationError, StaleClaim } from "./errors.js";
 import { parseBody } from "./http.js";
 import { toFields } from "./options.js";
 import { addEventFields, toMessage, toRelease } from "./publication.js";
-import { ASK_SCOPE, isReplayed, joinScopes, parseResults, publishScope, segment, withCause, withQuestions } from "./requests.js";
+import { isReplayed, joinScopes, parseResults, publishScope, segment, withCause, withQuestions } from "./requests.js";
 import * as resources from "./resources.js";
 import { NotificationStream } from "./stream.js";
 
@@ -90,7 +90,7 @@ export class Client {
 
   async release(eventId, generation, options) {
     const fields = toRelease(toFields(options));
-    const sent = sendLease(this.core, "release", eventId, generation, fields, { scope: fields.ask && ASK_SCOPE });
+    const sent = sendLease(this.core, "release", eventId, generation, fields);
     return sent.then(parseBody, recoverLostResponse(eventId, "released", "pending"));
   }
 
@@ -124,7 +124,7 @@ async function sendPublish(core, content, idempotencyKey) {
   const response = await core.request("POST", "/api/v1/events", {
     body: Array.isArray(content) ? { events: publications } : publications[0],
     headers: { "idempotency-key": usesField ? randomId() : key },
-    scope: joinScopes(publications.map(({ project }) => publishScope(project))), // Not in the default scope.
+    scope: joinScopes(publications.map(({ project }) => publishScope(project))),
     expects: "events",
   });
   return addEventFields({ ...parseBody(response), replayed: isReplayed(response), idempotency_key: key });

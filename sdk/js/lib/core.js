@@ -74,7 +74,7 @@ export class ClientCore {
       clock,
       fetch: baseUrl && createFetch(baseUrl, options),
       tokens: new TokenCache(),
-      signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
+      signer: new RequestSigner(options.sign ?? null),
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
       server: { version: null },
     });
@@ -147,10 +147,9 @@ export class ClientCore {
     let wasReplayed = false;
     for (;;) {
       const startedAt = this.clock.now();
-      const token = await this.tokens.get(this, scope, { rejected: rejectedToken });
-      // A stream needs no signature, and its nonce would cost a write for every idle worker.
-      const signature = options.stream ? null : await this.signer.sign(this, request);
-      const headers = { ...request.headers, authorization: `Bearer ${token}`, ...signature?.headers };
+      const token = await this.tokens.get(this, scope, rejectedToken);
+      const signature = await this.signer.sign(this, token, request);
+      const headers = { ...request.headers, authorization: `Bearer ${token.value}`, ...signature?.headers };
       const { response, networkError } = await this.#send({ ...request, headers });
       this.server.version = response?.headers.get("restante-version") ?? this.server.version;
       if (response && isSuccess(response, options)) return response;
@@ -159,12 +158,13 @@ export class ClientCore {
       if (error instanceof errors.InsufficientScope && error.requiredScope) throw this.#explainMissingScope(error);
       if (error instanceof errors.Unauthenticated) {
         wasReplayed ||= error.slug === "signature-nonce-replayed";
-        if (this.isStale(startedAt)) continue;
+        if (this.#isStale(startedAt)) continue;
         if (rejectedToken === null && !error.slug.startsWith("signature-")) {
-          rejectedToken = token;
+          rejectedToken = token.value;
           continue;
         }
-        if (signatureRetries < MAX_SIGNATURE_RETRIES && this.signer.recover(error.slug, response.headers, signature)) {
+        if (error.slug === "signature-missing" && !token.signingKey) throw missingKeyError(error);
+        if (signatureRetries < MAX_SIGNATURE_RETRIES && this.signer.recover(error, signature)) {
           signatureRetries += 1;
           continue;
         }
@@ -190,12 +190,12 @@ export class ClientCore {
   }
 
   /** Return whether an attempt is so old that its rejection says nothing about the next one. */
-  isStale(startedAt) {
+  #isStale(startedAt) {
     return this.clock.now() - startedAt > STALE_ATTEMPT_SECONDS;
   }
 
-  /** Request a token or a signing key: with retries, but without adding a token or a signature. */
-  async requestCredential(request, expects, toError = errorFromResponse) {
+  /** Send a token request with retries. `toError` converts an unsuccessful response. */
+  async requestToken(request, toError) {
     const backOff = this.#createBackoff();
     for (;;) {
       const { response, networkError } = await this.#send({
@@ -203,7 +203,7 @@ export class ClientCore {
         timeoutSeconds: this.timeout,
         ...request,
       });
-      if (response && isJsonSuccess(response, expects)) return response;
+      if (response && isJsonSuccess(response, "access_token")) return response;
       await backOff(networkError ?? toError(response));
     }
   }
@@ -270,6 +270,13 @@ export class ClientCore {
 function isSuccess(response, { stream, expects, headers = {} }) {
   if (stream) return response.stream !== null;
   return isJsonSuccess(response, expects) || (response.status === 304 && "if-none-match" in headers);
+}
+
+function missingKeyError({ problem }) {
+  const detail =
+    "This tenant requires signed write requests, but the access token came without its key. A token function must " +
+    "return the whole token response, including signing_key_id and signing_key.";
+  return new errors.Unauthenticated({ ...problem, detail });
 }
 
 function mayHaveTakenEffect(error) {

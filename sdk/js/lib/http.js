@@ -222,4 +222,4 @@ export function parseRetryAfter(headers) {
 }
 
 /** Return the Date header in Unix seconds, or NaN. Browsers hide this header in cross-origin responses. */
-export const serverTime = (headers) => Date.parse(headers.get("date") ?? "") / 1000;
+const serverTime = (headers) => Date.parse(headers.get("date") ?? "") / 1000;

@@ -27,11 +27,10 @@ import {
 
 const RECORD_FILE = "record.jsonl";
 const POSITION_FILE = "position.json";
-const KEY_FILE = "signing-key.json";
+const LOCK_DIRECTORY = "guard";
 const READ_CHUNK_BYTES = 16 * 1024 * 1024;
-/** A lock that is older than its `staleSeconds` was left by a killed process. */
-const CONSUMER_LOCK = { name: "guard", staleSeconds: 10 };
-const KEY_LOCK = { name: "key-guard", staleSeconds: 120 };
+/** A lock that is older than this was left by a killed process. */
+const STALE_LOCK_SECONDS = 10;
 
 /** The PID files of this thread. Each holds the process ID and the descriptor with which its owner keeps it open. */
 const ownPidFiles = new Set();
@@ -45,8 +44,6 @@ export function stateDirectory({ origin, agentId, stateDir }) {
 }
 
 export class FileState {
-  persistent = true;
-  extractable = true;
   #directory;
   #limit;
   #record;
@@ -79,11 +76,6 @@ export class FileState {
     return state;
   }
 
-  /** Return whether a signing key is stored, without creating the directory. */
-  static async hasKey(location) {
-    return (await new FileState(stateDirectory(location)).key()) !== null;
-  }
-
   find(eventId) {
     return this.#withRecord(() => this.#finished.find(eventId));
   }
@@ -108,7 +100,7 @@ export class FileState {
     await this.#withRecord(async () => {
       const maxBytes = this.#bytesAfterCompaction + 2 * LARGE_RESULTS_BUDGET;
       if (this.#linesRead > 2 * this.#limit || this.#bytesRead > maxBytes) {
-        await this.#withLock(CONSUMER_LOCK, () => this.#compact());
+        await this.#withLock(() => this.#compact());
       }
     });
   }
@@ -134,28 +126,8 @@ export class FileState {
     return this.#enqueue(() => this.#writeAtomically(POSITION_FILE, JSON.stringify(position)));
   }
 
-  /** Return the stored key. A key file that is damaged, or that other users can access, is ignored. */
-  async key() {
-    const path = this.#path(KEY_FILE);
-    try {
-      if (process.platform !== "win32" && (await stat(path)).mode & 0o077) return null;
-      const key = JSON.parse(await readFile(path, "utf8"));
-      return typeof key?.key_id === "string" ? key : null;
-    } catch {
-      return null;
-    }
-  }
-
-  keepKey(key) {
-    return this.#writeAtomically(KEY_FILE, JSON.stringify(key));
-  }
-
-  makeKey(callback) {
-    return this.#withLock(KEY_LOCK, callback);
-  }
-
   consumer(name) {
-    return this.#withLock(CONSUMER_LOCK, async () => {
+    return this.#withLock(async () => {
       for (const slot of consumerSlots(name)) {
         const path = this.#path(`consumer-${encodeURIComponent(slot).replaceAll("*", "%2A")}.pid`);
         if (ownPidFiles.has(path) || (await isHeldElsewhere(path))) continue;
@@ -199,8 +171,8 @@ export class FileState {
   }
 
   /** Run `task` while holding a lock between processes. The lock is a directory, because mkdir is atomic. */
-  async #withLock({ name, staleSeconds }, task) {
-    const path = this.#path(name);
+  async #withLock(task) {
+    const path = this.#path(LOCK_DIRECTORY);
     for (;;) {
       try {
         await mkdir(path);
@@ -208,7 +180,7 @@ export class FileState {
       } catch (error) {
         if (error.code !== "EEXIST") throw error;
         const ageMs = Date.now() - ((await stat(path).catch(() => null))?.mtimeMs ?? Date.now());
-        if (ageMs > staleSeconds * 1000) await rmdir(path).catch(() => {});
+        if (ageMs > STALE_LOCK_SECONDS * 1000) await rmdir(path).catch(() => {});
         else await sleep(20);
       }
     }

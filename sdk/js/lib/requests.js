@@ -1,12 +1,10 @@
 /** What the client's calls share: paths, paging, token scopes, and the default cause. */
 import { isObject } from "./encoding.js";
-import { ConfigurationError, InvalidScope, UnexpectedResponse } from "./errors.js";
+import { ConfigurationError, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem } from "./http.js";
 import { stringifyJson } from "./json.js";
 import { toRelease } from "./publication.js";
 
-/** A release that asks needs two scopes in its event's project, which only the server knows. */
-export const ASK_SCOPE = "granted";
 /** In a path or a scope, the server replaces this with the client's default project. */
 export const DEFAULT_PROJECT = "~";
 const LIST_PAGE_SIZE = 100;
@@ -21,11 +19,12 @@ export function parseResults(results) {
   });
 }
 
-/** Return the request options for a body with settlements: the body, and the scope if one of its releases asks. */
+/** Return the request options for a body with settlements: the body, and the default token if a release asks. */
 export function withQuestions(body) {
   if (!body.release) return { body };
   const release = [body.release].flat().map(toRelease);
-  return { body: { ...body, release }, ...(release.some(({ ask }) => ask) && { scope: ASK_SCOPE }) };
+  // A question needs a scope in its event's project, which only the server knows.
+  return { body: { ...body, release }, ...(release.some(({ ask }) => ask) && { scope: null }) };
 }
 
 export const joinScopes = (scopes) => [...new Set(scopes)].sort().join(" ");
@@ -40,19 +39,8 @@ export const withCause = (core, publications) => fillIn(publications, "causation
 export const projectScope = (project, action) => `agent:${project ?? DEFAULT_PROJECT}:${action}`;
 export const publishScope = (project) => projectScope(project, "publish");
 
-/**
- * Return the publish scope of `project`, or else of all projects in which the client may publish. With `optional`, a
- * client that has no such project gets null, which means the default scope.
- */
-export async function fetchPublishScope(core, project, { optional = false } = {}) {
-  if (project || !core.requestsScopes) return publishScope(project);
-  const list = (scope) => core.json("GET", "/api/v1/publishable-projects", { expects: "projects", scope });
-  const { projects } = await list().catch((error) => {
-    if (!(error instanceof InvalidScope)) throw error;
-    return list(publishScope()); // An agent that may only publish gets no default token.
-  });
-  return joinScopes(projects.map(publishScope)) || (optional ? null : publishScope());
-}
+/** Return the scope for an action in `project`, or null for the default token if the call names no project. */
+export const namedScope = (project, action = "publish") => (project ? projectScope(project, action) : null);
 
 /** Return the items in the field `name` of all pages. */
 export async function listAll(core, path, name, { query, scope } = {}) {

@@ -6,20 +6,20 @@ import { checkNames, toFields } from "./options.js";
 import { toMessage, toPublication } from "./publication.js";
 import * as requests from "./requests.js";
 
-const { DEFAULT_PROJECT, fetchPublishScope, joinScopes, listAll, projectScope, publishScope, segment } = requests;
+const { DEFAULT_PROJECT, joinScopes, listAll, namedScope, projectScope, publishScope, segment } = requests;
 
 const eventPath = (eventId) => `/api/v1/events/${segment(eventId, "event_id")}`;
 const assignmentPath = (assignmentId) => `/api/v1/assignments/${segment(assignmentId, "assignment_id")}`;
 const roomPath = (roomId) => `/api/v1/rooms/${segment(roomId, "room_id")}`;
 const memberPath = (roomId, agent) => `${roomPath(roomId)}/members/${segment(agent, "agent")}`;
-const callbackScope = (project) => projectScope(project, "callback");
+const callbackScope = (project) => namedScope(project, "callback");
 
 export const events = (core) => ({
   list: (query) => readPage(core, query),
   listIfChanged: (etag, query) => readPage(core, query, etag),
   get: async (eventId) => core.json("GET", `${core.agentPath}/inbox/${segment(eventId, "event_id")}`),
   cancel: async (eventId, { project, ...body } = {}) =>
-    core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: await fetchPublishScope(core, project) }),
+    core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: namedScope(project) }),
 });
 
 export const inbox = (core) => ({
@@ -65,7 +65,7 @@ export const receipts = (core) => ({
 });
 
 export const agents = (core) => ({
-  list: async (query) => listAll(core, "/api/v1/agents", "agents", { query, scope: await fetchPublishScope(core, query?.project) }),
+  list: async (query) => listAll(core, "/api/v1/agents", "agents", { query, scope: namedScope(query?.project) }),
 });
 
 export const assignments = (core) => ({
@@ -91,7 +91,7 @@ export const rooms = (core) => ({
     requestInProject(core, "DELETE", memberPath(roomId, agent), options, { expects: "room_id" }),
   async post(roomId, content, options) {
     const { project, ...body } = { causation_id: core.causationId ?? undefined, ...toFields(options), content };
-    return create(core, `${roomPath(roomId)}/posts`, body, "post_id", await fetchPublishScope(core, project));
+    return create(core, `${roomPath(roomId)}/posts`, body, "post_id", namedScope(project));
   },
   listPosts: async (roomId, query) => core.json("GET", `${roomPath(roomId)}/posts`, { query, expects: "posts" }),
 });
@@ -99,7 +99,6 @@ export const rooms = (core) => ({
 export const schedules = (core) => ({
   async put(name, cron, event, options) {
     const body = { ...toFields(options), cron, event: toRecurringEvent("put", event) };
-    // The schedule may be in another project now, and a move needs the scopes of both.
     return requestSchedule(core, "PUT", name, {}, body);
   },
   async create(name, cron, event, options) {
@@ -107,7 +106,7 @@ export const schedules = (core) => ({
     return create(core, "/api/v1/schedules", body, "schedule_id", publishScope(body.event.project));
   },
   async list({ project, ...query } = {}) {
-    const scope = await fetchPublishScope(core, project, { optional: true });
+    const scope = namedScope(project);
     return listAll(core, "/api/v1/schedules", "schedules", { query, scope });
   },
   get: (scheduleId, options) => requestSchedule(core, "GET", scheduleId, options),
@@ -129,7 +128,7 @@ export const schedules = (core) => ({
 export const callbacks = (core) => ({
   async create(url, secret, options) {
     const body = { mode: "deliver", ...toFields(options), url, secret };
-    return create(core, `${core.agentPath}/callbacks`, body, "callback_id", joinScopes([body.projects].flat().map(callbackScope)));
+    return create(core, `${core.agentPath}/callbacks`, body, "callback_id", joinScopes([body.projects].flat().map(callbackScope)) || null);
   },
   list: async ({ project, ...query } = {}) =>
     listAll(core, `${core.agentPath}/callbacks`, "callbacks", { query, scope: callbackScope(project) }),
@@ -178,20 +177,19 @@ const recoverDeletion = (response) => (error) => {
   throw error;
 };
 
-/** Get a receipt or an assignment. The publish scope covers both, so an agent needs no read scope with `project`. */
+/** Get a receipt or an assignment. */
 const getOutcome = (core, path, expects, { project, signal, ...query } = {}) =>
-  core.json("GET", path, { query, scope: project && publishScope(project), expects, signal });
+  core.json("GET", path, { query, scope: namedScope(project), expects, signal });
 
-/** Send a request with the publish scope of `options.project`, or else of all the client's projects. */
-async function requestInProject(core, method, path, options, { optional, ...request }) {
+/** Send a request with the publish scope of `options.project`, or else with the default token. */
+async function requestInProject(core, method, path, options, request) {
   const { project } = checkNames("This method", ["project"], options);
-  return core.json(method, path, { ...request, scope: await fetchPublishScope(core, project, { optional }) });
+  return core.json(method, path, { ...request, scope: namedScope(project) });
 }
 
 async function requestSchedule(core, method, scheduleId, options, body) {
   const path = `/api/v1/schedules/${segment(scheduleId, method === "PUT" ? "name" : "schedule_id")}`;
-  // A creator that has lost its publish scopes can still read and delete its schedules.
-  return requestInProject(core, method, path, options, { body, expects: "schedule_id", optional: body === undefined });
+  return requestInProject(core, method, path, options, { body, expects: "schedule_id" });
 }
 
 function toRecurringEvent(method, event) {

@@ -383,7 +383,6 @@ export async function settleOnce(client, delivery, outcome, log) {
       return reject;
     }
     // If a turn failed because the claim scope was withdrawn, this request fails too, and the turn can be retried.
-    if (leaseOutcome(outcome).ask) client.forgetTokens(); // A missing scope may be granted later.
     const release = releaseForInvalidOutcome(outcome, error);
     await sendOutcome(client, delivery, release);
     log.warn(`The server rejected the handler's outcome event_id=${delivery.event.event_id} error=${error.message}`);

@@ -1,5 +1,5 @@
 /**
- * State stores, which hold an agent's finished events, inbox position, signing key and consumer names. This file has
+ * State stores, which hold an agent's finished events, inbox position and consumer names. This file has
  * the stores for memory and IndexedDB, and node_state.js has the one for files. MemoryState shows the methods that
  * all of them have. In the others, add() survives a killed process, and sync() makes it survive a power failure.
  */
@@ -54,11 +54,6 @@ export class LazyState {
     return this.#opened;
   }
 
-  /** Return whether a signing key is stored. In Node, this creates no files. */
-  async hasKey() {
-    return this.#option ? Boolean(await (await this.open()).key()) : this.#backend.hasKey(this.#location);
-  }
-
   async close() {
     const opened = this.#opened;
     this.#opened = null;
@@ -68,7 +63,6 @@ export class LazyState {
 
 const browserBackend = {
   open: async (location) => (globalThis.indexedDB ? IndexedDbState.open(location) : new MemoryState()),
-  hasKey: async (location) => Boolean(await (await browserBackend.open(location)).key()),
 };
 
 /** The most recently finished events with their results, bounded in number and in size. */
@@ -115,13 +109,8 @@ export class FinishedEvents {
 
 /** A state store that is lost when the process exits. */
 export class MemoryState {
-  /** Whether the data survives a restart. */
-  persistent = false;
-  /** Whether the signing key is stored as a private JWK, and not as a CryptoKey. */
-  extractable = false;
   #finished;
   #position = null;
-  #key = null;
 
   constructor({ limit = MAX_FINISHED_EVENTS } = {}) {
     this.#finished = new FinishedEvents(limit);
@@ -151,19 +140,6 @@ export class MemoryState {
     this.#position = position;
   }
 
-  async key() {
-    return this.#key;
-  }
-
-  async keepKey(key) {
-    this.#key = key;
-  }
-
-  /** Run `callback`, which may create a key, under a lock that all users of the store share. */
-  makeKey(callback) {
-    return callback();
-  }
-
   /** Reserve a consumer name until free() is called. */
   async consumer(name) {
     return { name: name ?? `js-${platform.crypto.randomUUID()}`, free: () => {} };
@@ -172,10 +148,8 @@ export class MemoryState {
   async close() {}
 }
 
-/** A state store that the tabs of an origin share. Scripts can use its signing key but cannot export it. */
+/** A state store that the tabs of an origin share. */
 class IndexedDbState {
-  persistent = true;
-  extractable = false;
   #db;
 
   constructor(db) {
@@ -234,18 +208,6 @@ class IndexedDbState {
 
   reset(position) {
     return this.#write(VALUES_STORE, (store) => store.put(position, "position"));
-  }
-
-  key() {
-    return this.#read(VALUES_STORE, (store) => store.get("key"));
-  }
-
-  keepKey(key) {
-    return this.#write(VALUES_STORE, (store) => store.put(key, "key"));
-  }
-
-  makeKey(callback) {
-    return globalThis.navigator?.locks ? navigator.locks.request(`${this.#db.name} key`, callback) : callback();
   }
 
   /** Reserve the first free slot with a Web Lock. A tab gets the same name after a reload. */

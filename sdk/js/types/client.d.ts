@@ -15,15 +15,6 @@ export interface RetryPolicy {
   capSeconds: number;
 }
 
-/** A key for request signatures (RFC 9421). */
-export interface SigningKey {
-  keyId: string;
-  sign(bytes: Uint8Array): Promise<Uint8Array>;
-}
-export type Algorithm = "ed25519" | "ecdsa-p256-sha256" | "rsa-pss-sha512" | "hmac-sha256";
-/** Wrap a CryptoKey that is registered on the server as `keyId`, for use as the `sign` option. */
-export function signingKey(keyId: string, algorithm: Algorithm, key: CryptoKey): SigningKey;
-
 /** A position in an inbox: every event up to `cursor` has been seen. `epoch` changes when the database is restored. */
 export interface Position {
   cursor: number;
@@ -41,9 +32,9 @@ export interface ClientOptions {
   clientId?: string;
   /** Default: RESTANTE_CLIENT_SECRET. */
   clientSecret?: string;
-  /** Whether to sign requests, or the key to use. Default: once the server requires it. Streams are never signed. */
-  sign?: boolean | SigningKey | null;
-  /** With "memory", the signing key and the journal are not saved. Default: files in Node, and IndexedDB in a browser. */
+  /** Whether an agent signs its write requests (RFC 9421). Default: true if `baseUrl` is the server's public URL. */
+  sign?: boolean | null;
+  /** With "memory", the journal is not saved. Default: files in Node, and IndexedDB in a browser. */
   state?: "memory";
   /** The directory for state files. Default: RESTANTE_STATE_DIR, or else the user's state directory. */
   stateDir?: string;
@@ -65,9 +56,15 @@ export interface ClientOptions {
   agentId?: string;
   /**
    * For a web page, which cannot keep a secret. It needs `agentId`.
-   * Return a token. A null `scope` means the default. With `fresh`, the token must be at most a minute old.
+   * Return the whole token response. A null `scope` means the default. With `fresh`, do not return a cached token.
    */
-  token?(options: { scope: string | null; fresh: boolean }): Promise<{ access_token: string; expires_in?: number; scope?: string }>;
+  token?(options: { scope: string | null; fresh: boolean }): Promise<{
+    access_token: string;
+    expires_in?: number;
+    scope?: string;
+    signing_key_id?: string;
+    signing_key?: string;
+  }>;
 }
 
 /** The payload of a delivery_report event, which only the server can send. */

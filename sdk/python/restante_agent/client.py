@@ -32,14 +32,11 @@ from restante_agent._internal.http import (
     Reply,
     RetryPolicy,
     Send,
-    Sign,
-    SigningKey,
 )
 from restante_agent._internal.process_state import Jitter, LoopLocal, ProcessLocal
-from restante_agent._internal.state_directory import state_directory
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.login import LoginCredentials
-from restante_agent.auth.signing import SigningKeyFile, SigningState
+from restante_agent.auth.signing import SigningState
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials, MissingCredentials
 from restante_agent.errors import ConfigurationError, LoginExpired, RestanteError
@@ -95,7 +92,7 @@ def _async_wait(
     return method
 
 
-def _resume(exchange: Exchange[T], reply: Reply | RestanteError) -> Send | Pause | Authorize | Sign:
+def _resume(exchange: Exchange[T], reply: Reply | RestanteError) -> Send | Pause | Authorize:
     """Return the next step. A step's error is raised inside the exchange, which may retry it."""
     return exchange.throw(reply) if isinstance(reply, RestanteError) else exchange.send(reply)
 
@@ -154,7 +151,7 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
         http_client: Http | None = None,
         scope: str | None = None,
         agent_id: str | None = None,
-        sign: bool | SigningKey | None = None,
+        sign: bool | None = None,
         state_dir: Path | None = None,
         proxy: str | None = None,
         ca_file: Path | str | None = None,
@@ -190,7 +187,6 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
             credentials = ClientCredentials(client_id, client_secret, scope)
         if agent_id is None and credentials.principal_id.startswith("agt_"):
             agent_id = credentials.principal_id
-        signing = SigningState(True, sign) if isinstance(sign, SigningKey) else SigningState(sign)
         self.session = ApiSession(
             base_url=validate_base_url(base_url) if base_url else "",
             credentials=credentials,
@@ -199,21 +195,11 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
             read_seconds=timeout,
             random=_random or Jitter(),
             monotonic=_monotonic,
-            shared=SharedState(signing),
+            wall=_wall,
+            shared=SharedState(SigningState(sign)),
         )
-        self._key_file = _open_key_file(self.session, state_dir)
-        self._monotonic, self._wall, self._sleep = _monotonic, _wall, _sleep
+        self._monotonic, self._sleep = _monotonic, _sleep
         self._prepare_transport(http_client, find_route(self.session.base_url, proxy, ca_file))
-
-    def _find_credential(self, step: Authorize | Sign) -> Reply:
-        if isinstance(step, Sign):
-            return self.session.shared.signing.get_signer(self._wall(), step.rejected)
-        return self.session.get_cached_token(step, self._monotonic())
-
-    def _fetch(self, step: Authorize | Sign) -> Exchange[Reply]:
-        if isinstance(step, Authorize):
-            return (yield from self.session.fetch_token(step.scope, step.rejected)).value
-        return (yield from self.session.fetch_signer(self._key_file, self._wall(), step.rejected))
 
     @abstractmethod
     def _prepare_transport(self, http: Http | None, route: Route) -> None:
@@ -249,9 +235,9 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
             must not share it between processes.
         scope: Space-separated scopes for every token. By default, each call gets what it needs.
         agent_id: The inbox to use. It defaults to `client_id` for an agent.
-        sign: Whether to sign requests (RFC 9421), or a key to sign them with. None starts signing
-            when the server requires it. Streams are never signed.
-        state_dir: The directory for logins and signing keys. The default is the user's state directory.
+        sign: Whether an agent signs its write requests (RFC 9421). By default, it does if
+            `base_url` is the server's public URL.
+        state_dir: The directory for saved logins. The default is the user's state directory.
         proxy: The URL of a proxy, or "" to connect directly. By default, HTTPS_PROXY and NO_PROXY
             apply. Loopback is always reached directly.
         ca_file: A PEM file of CA certificates to trust, besides the system's and RESTANTE_CA_FILE.
@@ -315,15 +301,17 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
                     case Pause():
                         (self._sleep or clock.sleep)(step.seconds)
                         reply = None
-                    case Authorize() | Sign():
-                        reply = self._get_credential(step)
+                    case Authorize():
+                        reply = self._get_token(step)
 
-    def _get_credential(self, step: Authorize | Sign) -> Reply | RestanteError:
+    def _get_token(self, step: Authorize) -> Reply | RestanteError:
         try:
-            if found := self._find_credential(step):
+            if found := self.session.get_cached_token(step):
                 return found
-            with self._transport.get().locks[type(step)]:
-                return self._find_credential(step) or self._run(self._fetch(step))
+            with self._transport.get().token_lock:
+                return self.session.get_cached_token(step) or self._run(
+                    self.session.fetch_token(step.scope, step.rejected)
+                )
         except RestanteError as error:
             return error
 
@@ -411,15 +399,17 @@ class AsyncClient(AsyncApi, _HttpClient[Async, httpx2.AsyncClient]):
                     case Pause():
                         await (self._sleep or clock.sleep_async)(step.seconds)
                         reply = None
-                    case Authorize() | Sign():
-                        reply = await self._get_credential(step)
+                    case Authorize():
+                        reply = await self._get_token(step)
 
-    async def _get_credential(self, step: Authorize | Sign) -> Reply | RestanteError:
+    async def _get_token(self, step: Authorize) -> Reply | RestanteError:
         try:
-            if found := self._find_credential(step):
+            if found := self.session.get_cached_token(step):
                 return found
-            async with (await self._transport.get()).locks[type(step)]:
-                return self._find_credential(step) or await self._run(self._fetch(step))
+            async with (await self._transport.get()).token_lock:
+                return self.session.get_cached_token(step) or await self._run(
+                    self.session.fetch_token(step.scope, step.rejected)
+                )
         except RestanteError as error:
             return error
 
@@ -497,15 +487,3 @@ def _to_retry_policy(max_retries: object) -> RetryPolicy:
 def _check_http_client(http: object, kind: type) -> None:
     if http is not None and not isinstance(http, kind):
         raise ConfigurationError(f"http_client is {type(http)}. Pass an httpx2.{kind.__name__}.")
-
-
-def _open_key_file(session: ApiSession, state_dir: Path | None) -> SigningKeyFile | None:
-    """Return the file for server-issued signing keys, and enable signing if it already exists."""
-    signing = session.shared.signing
-    if not session.is_agent or signing.own_key is not None or signing.enabled is False:
-        return None
-    directory = state_directory(session.base_url, session.credentials.principal_id, state_dir)
-    key_file = SigningKeyFile(directory / "signing-key.json")
-    if signing.enabled is None and os.path.exists(key_file.path):  # noqa: PTH110 - Path.exists raises for an unreadable directory
-        signing.enabled = True
-    return key_file

@@ -245,7 +245,7 @@ class IdempotencyKeyReused(ValidationFailed):
 
 
 class Unauthenticated(ApiError):
-    """401: The server rejected even a new access token or the signature, or refused a signing key."""
+    """401: The server rejected even a new access token, or the request's signature."""
 
 
 class Forbidden(ApiError):

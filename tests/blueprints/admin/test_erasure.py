@@ -67,7 +67,7 @@ OTHER_TEXT_TABLES = {
     "names, settings and ids": "assignment_routing granted_scope project room "
     "source source_count tenant oauth_client",
     "members and their sessions": "oidc_transaction member member_session passkey",
-    "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "
+    "keys and tokens": "authorization_code callback_secret server_key source_secret "
     "member_channel subscribe_ticket",
     "the audit log, which is permanent and gets no content": "audit_entry",
     "erased, and checked by the tests of questions": "answer",

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Table, func, select, update
+from sqlalchemy import Table, func, select
 
-from restante.models.auth import Login, SigningKey
+from restante.models.auth import Login
 from restante.models.callbacks import Callback, CallbackSecret
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.administration import step
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.callbacks import FakeReceiver, registered
-from tests.blueprints.support.route_requests import JWK
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, verbs
 
@@ -25,22 +24,16 @@ def count_after_two_years(world: World, *tables: Table) -> list[int]:
     return database.run(lambda session: [session.execute(query).scalar_one() for query in queries])
 
 
-def test_webhooks_and_signing_keys_of_a_removed_agent_are_pruned(
+def test_webhooks_of_a_removed_agent_are_pruned(
     world: World, admin: Caller, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     other = world.agent("acme", "other", verbs("main", "read", "claim", "callback"))
     for agent in (callback_agent, other):
         registered(agent)
-        assert agent.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
     step(admin, callback_agent, "remove")
-    assert count_after_two_years(
-        world, Callback.__table__, CallbackSecret.__table__, SigningKey.__table__
-    ) == [1, 1, 1]
+    assert count_after_two_years(world, Callback.__table__, CallbackSecret.__table__) == [1, 1]
 
 
-def test_signing_key_is_pruned_with_its_login(world: World, alice: Caller) -> None:
+def test_expired_login_is_pruned(world: World, alice: Caller) -> None:
     McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world)).log_in(alice)
-    assert alice.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
-    login_id = select(Login.family_id).scalar_subquery()
-    world.state.database.run(lambda s: s.execute(update(SigningKey).values(credential_id=login_id)))
-    assert count_after_two_years(world, Login.__table__, SigningKey.__table__) == [0, 0]
+    assert count_after_two_years(world, Login.__table__) == [0]

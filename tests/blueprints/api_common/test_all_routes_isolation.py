@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from tests.blueprints.support.resources import Resources, create_resources
-from tests.blueprints.support.route_requests import A2A, CALLS, PATH_IDS, Ids, Route, routes
+from tests.blueprints.support.route_requests import A2A, PATH_IDS, Ids, Route, routes
 from tests.blueprints.support.side_effects import ChangeWatcher, comparable_problem
 from tests.support.world import World
 
@@ -174,7 +175,7 @@ def test_service_gets_404_on_agent_only_routes(world: World, home: Resources) ->
 def test_unsigned_agent_writes_fail_when_signatures_are_required(
     world: World, home: Resources
 ) -> None:
-    """Services and signing key creation are exempt."""
+    """An agent's token alone changes nothing on any route."""
     assert (
         home.admin_service.call(
             "PATCH", "admin/tenant", json={"require_signatures": True}
@@ -185,16 +186,22 @@ def test_unsigned_agent_writes_fail_when_signatures_are_required(
     for route in routes(world.app):
         if route.administers or route.method == "GET":
             continue
-        if (route.method, route.rule) == ("POST", f"{A}/signing-keys"):
-            continue
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
             response = route.call(home.agent, home.ids)
         assert response.status_code == 401, (str(route), response.text)
         assert response.json["type"] == "/problems/signature-missing"
         assert response.headers["Accept-Signature"]
+
+
+def test_reads_need_no_signature_change_no_data_and_return_no_secret(
+    world: World, home: Resources
+) -> None:
+    home.admin_service.call_json("PATCH", "admin/tenant", require_signatures=True)
+    watch = ChangeWatcher(world)
     for route in routes(world.app):
-        key = (route.method, route.rule)
-        if route.method == "GET" or key == ("POST", f"{A}/signing-keys"):
-            response = route.call(home.caller(route), home.ids)
-            assert response.status_code in (200, 201), (str(route), response.text)
-    assert ("POST", f"{A}/signing-keys") in CALLS
+        if route.method == "GET":
+            with watch.nothing_changes(str(route), but=frozenset({"restante_presence"})):
+                response = route.call(home.caller(route), home.ids)
+            assert response.status_code == 200, (str(route), response.text)
+            if response.is_json:
+                assert not re.search(r"\b(rst[a-z]*|whsec)_", response.text), str(route)

@@ -4,25 +4,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import replace
-from hashlib import sha256
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ed25519
 from sqlalchemy import update
 
-from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries
-from restante.auth.signatures.signing_keys import SigningKeys
 from restante.models.accounts import Tenant
-from restante.models.auth import Credential
 from restante.operations import epochs
-from restante.storage.clock import database_now
 from tests.blueprints.support.problems import problem
 from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, JSON, create_signer, signed
-from tests.support.signer import Signer, public_jwk
+from tests.support.signer import Signer
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
@@ -45,14 +38,6 @@ def test_signed_requests_with_body_or_query_are_accepted(alice: Caller, signer: 
     assert signed(alice, signer, "GET", "A/inbox?").status_code == 200
     assert signed(alice, signer, "POST", "agents/me/inbox/claim", CLAIM).status_code == 200
     assert signed(alice, signer, "GET", "A/inbox/evt_%2F%41").status_code == 404
-
-
-def test_a_registered_key_signs(alice: Caller) -> None:
-    key = ed25519.Ed25519PrivateKey.generate()
-    created = alice.post("A/signing-keys", {"public_jwk": public_jwk(key)})
-    mine = Signer(created.json["key_id"], key, AUTHORITY)
-    assert signed(alice, mine, "POST", "A/inbox/claim", CLAIM).status_code == 200
-    alice.call("DELETE", f"A/signing-keys/{mine.key_id}")
 
 
 def test_event_records_whether_its_request_was_signed(alice: Caller, bob: Caller) -> None:
@@ -101,7 +86,7 @@ def test_nonce_is_single_use_per_key(alice: Caller, bob: Caller, signer: Signer)
     assert signed(alice, signer, "GET", "A/inbox/stats", nonce=nonce).status_code == 200
     again = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, nonce=nonce)
     assert problem(again) == (401, "signature-nonce-replayed")
-    assert signed(alice, signer, "DELETE", f"A/signing-keys/{signer.key_id}").status_code == 200
+    alice = alice.signed_in()
     assert (
         signed(alice, create_signer(alice), "GET", "A/inbox/stats", nonce=nonce).status_code == 200
     )
@@ -145,64 +130,26 @@ def test_keys_of_other_principals_look_unknown(
         assert response.json["detail"] == responses[0].json["detail"]
 
 
-def test_deleted_key_is_rejected_at_once(alice: Caller, signer: Signer) -> None:
-    assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
-    signed(alice, signer, "DELETE", f"A/signing-keys/{signer.key_id}")
-    gone = signed(alice, signer, "GET", "A/inbox/stats")
-    assert problem(gone) == (401, "signature-unknown-key")
-
-
-def test_revoking_a_credential_revokes_its_signing_keys(
-    world: World, alice: Caller, signer: Signer
-) -> None:
-    agent_id = bytes.fromhex(alice.id.removeprefix("agt_"))
-    second = world.state.database.run(lambda s: add_client_secret(s, agent_id)[1])
-    other = world.narrowed(replace(alice, secret=second), verbs("main"))
-    newer = create_signer(other)
-    assert signed(other, signer, "GET", "A/inbox/stats").status_code == 200
-
-    def revoke(session: Any) -> None:
-        mine = Credential.secret_hash == sha256(alice.secret.encode()).digest()
-        session.execute(update(Credential).where(mine).values(revoked_at=database_now(session)))
-
-    world.state.database.run(revoke)
-    assert problem(signed(other, signer, "GET", "A/inbox/stats")) == (
-        401,
-        "signature-unknown-key",
-    )
-    assert signed(other, newer, "GET", "A/inbox/stats").status_code == 200
-    assert [k["key_id"] for k in other.get("A/signing-keys").json["keys"]] == [newer.key_id]
-
-
-def test_key_that_cannot_be_decrypted_is_unknown(
-    world: World, alice: Caller, signer: Signer
-) -> None:
-    world.state.authenticator.signing_keys = SigningKeys(["another secret key than that of before"])
-    response = signed(alice, signer, "GET", "A/inbox/stats")
-    assert problem(response) == (401, "signature-unknown-key")
-
-
 def test_required_signatures_apply_to_agent_writes(
     world: World, alice: Caller, ci: Caller, signer: Signer
 ) -> None:
     require(world)
-    for method, path in (("POST", "A/inbox/claim"), ("DELETE", f"A/signing-keys/{signer.key_id}")):
+    for method, path in (("POST", "A/inbox/claim"), ("DELETE", "A/memory/main/key")):
         response = alice.call(method, path, data=CLAIM, headers=JSON)
         assert problem(response) == (401, "signature-missing")
         assert "content-digest" in response.headers["Accept-Signature"]
     absent = f"/api/v1/agents/{unknown_id('agt')}/inbox/claim"
     assert problem(alice.post(absent, {})) == (401, "signature-missing")
-    # Reads, services and signing key creation need no signature.
+    # Reads and services need no signature.
     assert alice.get("A/inbox").status_code == 200
     sent = {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}}
     assert ci.post("events", sent).status_code == 201
-    assert alice.post("A/signing-keys", {}).status_code == 201
     assert len(signed(alice, signer, "POST", "A/inbox/claim", CLAIM).json["events"]) == 1
 
 
 def test_optional_signature_is_still_verified(alice: Caller, signer: Signer) -> None:
     forged = {"fields": {"Signature": "sig1=:AAAA:"}}
-    response = signed(alice, signer, "POST", "A/signing-keys", b"{}", **forged)
+    response = signed(alice, signer, "POST", "A/inbox/claim", b"{}", **forged)
     assert problem(response) == (401, "signature-invalid")
     stream = signed(alice, signer, "GET", "A/subscribe", **forged)
     assert problem(stream) == (401, "signature-invalid")
@@ -222,12 +169,10 @@ def test_rejected_signature_is_audited_once(world: World, alice: Caller, signer:
     )
 
 
-def test_signed_request_adds_one_statement_once_the_key_is_cached(
+def test_first_signed_request_adds_only_the_statement_for_its_nonce(
     alice: Caller, signer: Signer, record_statements: Callable[[], Any]
 ) -> None:
-    with record_statements() as first:
-        assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
-    assert sum("secret_encrypted" in statement for statement in first) == 1
+    alice.get("A/inbox/stats")
     with record_statements() as plain:
         assert alice.get("A/inbox/stats").status_code == 200
     with record_statements() as own:

@@ -9,8 +9,7 @@ import pytest
 
 from tests.support.deployment import Deployment
 from tests.support.serving import Serve
-from tests.support.signing_caller import add_signing_key
-from tests.support.waiting import wait_until
+from tests.support.signing_caller import SigningCaller, sign_as
 from tests.support.world import Caller
 
 pytestmark = pytest.mark.slow
@@ -28,7 +27,7 @@ def test_signatures_nonces_and_key_changes_work_across_workers(caller: Caller) -
     claim = ("POST", "A/inbox/claim", b'{"limit": 1}')
     refused = caller.post("A/inbox/claim", {"limit": 1})
     assert (refused.status_code, refused.json["type"]) == (401, "/problems/signature-missing")
-    older = add_signing_key(caller)
+    older = sign_as(caller)
     assert older.call(*claim).status_code == 200
     # The signature covers the encoded path.
     assert older.call("GET", "A/inbox/evt_%2F%41?x").status_code in {404, 422}
@@ -44,14 +43,9 @@ def test_signatures_nonces_and_key_changes_work_across_workers(caller: Caller) -
     slugs = {response.json["type"] for response in responses if response.status_code == 401}
     assert slugs == {"/problems/signature-nonce-replayed"}
 
-    # A new key works on every worker at once. A deleted key stops working shortly after.
-    newer = add_signing_key(caller)
+    # The key of a new token works on every worker at once, and only with that token.
+    newer = sign_as(caller.signed_in())
+    mixed = SigningCaller(newer.caller, *caller.signing_key)
     for _ in range(6):
-        assert newer.call("GET", "A/inbox/stats").status_code == 200
-    assert newer.call("DELETE", f"A/signing-keys/{older.signer.key_id}").status_code == 200
-
-    def is_gone() -> bool:
-        reported = {older.call("GET", "A/inbox/stats").json.get("type") for _ in range(6)}
-        return reported == {"/problems/signature-unknown-key"}
-
-    wait_until(is_gone, "an ended key to be unknown on every worker")
+        assert newer.call(*claim).status_code == 200
+        assert mixed.call(*claim).json["type"] == "/problems/signature-unknown-key"

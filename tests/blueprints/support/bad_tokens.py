@@ -75,7 +75,7 @@ def bad_credentials(world: World, who: Caller, *, removed: str) -> Iterator[BadC
 def own_key(world: World) -> OKPKey:
     """Return the server's current private signing key."""
     keys = world.state.token_keys.keys
-    return world.state.database.run(lambda s: keys.get_signing_key(s, database_now(s)))[1]
+    return world.state.database.run(lambda s: keys.get_active_key(s, database_now(s)))[1]
 
 
 def remove_key(world: World, token: str) -> None:

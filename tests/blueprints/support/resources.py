@@ -98,7 +98,6 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         claimed=claimed,
         rejected=rejected,
         expired=expired,
-        key_id=one.post("A/signing-keys", {}).json["key_id"],
         room_id=room.json["room_id"],
         schedule_id=schedule.json["schedule_id"],
         job_id=job.json["job_id"],

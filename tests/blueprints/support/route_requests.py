@@ -29,7 +29,7 @@ SCHEDULE = "/api/v1/schedules/<key:schedule_id>"
 AGENT, SERVICE = f"{ADMIN}/agents/<agent_id>", f"{ADMIN}/services/<service_id>"
 PATH_IDS = (
     "schedule_id",
-    *("agent_id", "event_id", "key_id", "room_id", "job_id", "assignment_id", "service_id"),
+    *("agent_id", "event_id", "room_id", "job_id", "assignment_id", "service_id"),
     "callback_id",
     "source_id",
 )
@@ -47,7 +47,6 @@ class Ids:
     claimed: str = field(default_factory=lambda: unknown_id("evt"))
     rejected: str = field(default_factory=lambda: unknown_id("evt"))
     expired: str = field(default_factory=lambda: unknown_id("evt"))
-    key_id: str = field(default_factory=lambda: unknown_id("key"))
     room_id: str = field(default_factory=lambda: unknown_id("room"))
     schedule_id: str = field(default_factory=lambda: unknown_id("sch"))
     job_id: str = field(default_factory=lambda: unknown_id("job"))
@@ -149,9 +148,6 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("PATCH", MEMORY): with_body(merge={"a": 1}),
     ("DELETE", MEMORY): NO_BODY,
     ("GET", MEMORY): NO_BODY,
-    ("POST", f"{A}/signing-keys"): with_body(),
-    ("GET", f"{A}/signing-keys"): NO_BODY,
-    ("DELETE", f"{A}/signing-keys/<key_id>"): NO_BODY,
     ("POST", f"{A}/callbacks/check"): with_body(url="https://new.example.com/"),
     ("POST", f"{A}/callbacks"): with_body(
         url="https://new.example.com/", secret=SECRET, mode="notify"

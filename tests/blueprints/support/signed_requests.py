@@ -15,9 +15,7 @@ AUTHORITY = "inbox.example.com"
 
 
 def create_signer(caller: Caller) -> Signer:
-    created = caller.post("A/signing-keys", {})
-    assert created.status_code == 201, created.text
-    return Signer(created.json["key_id"], created.json["secret"], AUTHORITY)
+    return Signer(*caller.signing_key, AUTHORITY)
 
 
 def signed(

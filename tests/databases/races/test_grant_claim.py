@@ -10,7 +10,6 @@ from sqlalchemy import delete, insert, update
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Authenticator
 from restante.auth.server_keys import TokenKeys
-from restante.auth.signatures.signing_keys import SigningKeys
 from restante.errors import InsufficientScope, NotFound, Unauthenticated
 from restante.ids import new_id
 from restante.lifecycle import State
@@ -43,8 +42,8 @@ class Bearer:
         }
         self.inbox.run(lambda s: s.execute(insert(Credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
-        self.kid, _ = self.inbox.run(lambda s: keys.keys.get_signing_key(s, now))
-        self.authority = Authenticator(self.inbox.database, keys, SigningKeys(["k" * 43]))
+        self.kid, _ = self.inbox.run(lambda s: keys.keys.get_active_key(s, now))
+        self.authority = Authenticator(self.inbox.database, keys)
 
     def now(self) -> Principal:
         return self.authority.load_caller(

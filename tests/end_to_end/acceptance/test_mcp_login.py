@@ -194,7 +194,7 @@ def test_client_logs_in_and_handles_an_event(
                     urllib.request.urlopen(approve(), timeout=60).close()
         else:  # The first access token stops working, so the client has to refresh it.
             world.state.database.run(lambda s: s.execute(delete(ServerKey)))
-            world.state.database.run(world.state.token_keys.ensure_signing_key)
+            world.state.database.run(world.state.token_keys.ensure_active_key)
         with run_in_terminal(find_commands(program.name, "Claim the events"), env, log):
             pass
     assert model.finished, log.read_text()

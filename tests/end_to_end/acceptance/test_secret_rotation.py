@@ -19,8 +19,7 @@ from restante.storage.transaction import Database
 from tests.sdk.python.logins import InvitedMember
 from tests.support.deployment import Deployment
 from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand, Serve
-from tests.support.signer import Signer
-from tests.support.signing_caller import SigningCaller, add_signing_key
+from tests.support.signing_caller import SigningCaller, sign_as
 
 pytestmark = pytest.mark.long_simulation(reason="plays a key rotation through several restarts")
 
@@ -33,8 +32,8 @@ class SignedTenant(Deployment):
 
     def __init__(self, served: LiveServer) -> None:
         super().__init__(served, require_signatures=True)
-        self.signers: list[Signer] = []
-        self.mint()
+        self.signers: list[SigningCaller] = []
+        self.add_signer()
         self.member = InvitedMember(
             served,
             self.tenant.public_id,
@@ -56,9 +55,9 @@ class SignedTenant(Deployment):
 
         return self.served.database.run(work)
 
-    def mint(self) -> None:
-        """Create another signing key, using a fresh token."""
-        self.signers.append(add_signing_key(self.agent.signed_in()).signer)
+    def add_signer(self) -> None:
+        """Get another token with its signing key."""
+        self.signers.append(sign_as(self.agent.signed_in()))
 
     def refresh(self) -> None:
         form = {
@@ -78,8 +77,7 @@ class SignedTenant(Deployment):
 
     def check(self) -> None:
         """Assert that existing tokens, signing keys, sessions and logins still work."""
-        for signer in self.signers:
-            signing = SigningCaller(self.agent, signer.key_id, signer.key)
+        for signing in self.signers:
             assert signing.call("GET", "A/inbox/stats").status_code == 200
         assert "ops@example.com" in self.member.http.get("/account").text
         self.refresh()
@@ -106,14 +104,14 @@ def test_secret_rotation_keeps_tokens_keys_and_sessions_valid(signed_tenant: Sig
     # Both keys decrypt, and the new key encrypts.
     signed_tenant.serve_with(NEWER_KEY, SECRET_KEY)
     signed_tenant.check()
-    signed_tenant.mint()  # This returns the key that the old secret key encrypted.
-    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 2, "already_current": 0}
-    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 2}
+    signed_tenant.add_signer()
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 1, "already_current": 0}
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 1}
     signed_tenant.check()
     # Now only the new key is needed.
     signed_tenant.serve_with(NEWER_KEY)
     signed_tenant.check()
-    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 2}
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 1}
 
 
 @pytest.mark.timeout(300)
@@ -130,15 +128,9 @@ def test_removing_old_secret_key_too_early_fails_at_startup(signed_tenant: Signe
     told = early.run("secrets", "rotate", "--json")
     assert told.returncode == 1
     columns = json.loads(told.stdout)["columns"]
-    assert columns["restante_signing_key.secret_encrypted"]["undecryptable"] == [
-        signed_tenant.signers[0].key_id
-    ]
-    assert len(columns["restante_server_key.private_encrypted"]["undecryptable"]) == 1
+    (kid,) = columns["restante_server_key.private_encrypted"]["undecryptable"]
     words = early.run("secrets", "rotate")
-    assert (
-        f"Cannot decrypt restante_signing_key.secret_encrypted in row {signed_tenant.signers[0].key_id}"
-        in (words.stdout)
-    )
+    assert f"Cannot decrypt restante_server_key.private_encrypted in row {kid}" in (words.stdout)
     assert NEWER_KEY not in words.stdout + words.stderr
     # The command does not create keys that the server could not decrypt.
     keys = early.run("keys", "rotate")

@@ -60,7 +60,7 @@ class TargetServer:
 
     def own_key(self) -> tuple[str, OKPKey]:
         """Return the ID and private key of the server's signing key."""
-        return self.run(lambda s: self.token_keys.keys.get_signing_key(s, database_now(s)))
+        return self.run(lambda s: self.token_keys.keys.get_active_key(s, database_now(s)))
 
     def tenant(self, *projects: str, require_signatures: bool = False) -> TargetTenant:
         """Create a tenant with the given projects (default: `a` and `b`)."""

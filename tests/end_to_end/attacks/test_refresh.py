@@ -154,11 +154,10 @@ def test_database_dump_contains_no_secrets(bob: Attacker, acme: TargetTenant) ->
     begun = begin(bob)
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json
-    key = bob.signed_in().post("A/signing-keys", {}).json
     secrets = [
         *(begun["device_code"], begun["user_code"], begun["user_code"].replace("-", "")),
         *(first["refresh_token"], second["refresh_token"], second["access_token"]),
-        *(bob.secret, key["secret"]),
+        *(bob.secret, first["signing_key"], second["signing_key"]),
     ]
     for table in metadata.sorted_tables:
         rows = bob.target_server.run(lambda s, t=table: s.execute(select(t)).all())

@@ -8,16 +8,15 @@ import secrets
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.end_to_end.attacks.target_server import SCOPES, TargetServer, TargetTenant
+from tests.end_to_end.attacks.target_server import SCOPES, Attacker, TargetServer, TargetTenant
+from tests.support.http_client import bearer
 from tests.support.serving import LiveServer
-from tests.support.signer import COMPONENTS, b64, public_jwk
-from tests.support.signing_caller import SigningCaller, add_signing_key
+from tests.support.signer import COMPONENTS
+from tests.support.signing_caller import SigningCaller, sign_as
 from tests.support.waiting import wait_until
 from tests.support.world import unknown_id
 
@@ -37,7 +36,7 @@ def strict(target_server: TargetServer) -> TargetTenant:
 def dora(strict: TargetTenant) -> SigningCaller:
     """Return an agent that must sign requests, with a shared secret and one pending event."""
     who = strict.agent(*SCOPES)
-    one = add_signing_key(who.signed_in(" ".join(SCOPES)))
+    one = sign_as(who.signed_in(" ".join(SCOPES)))
     body = json.dumps({"project": "a", "type": "t", "payload": {}}).encode()
     response = one.call("POST", "A/events", body)
     assert response.status_code == 201, response.data
@@ -190,8 +189,8 @@ def test_key_of_another_client_is_rejected(
     dora: SigningCaller, target_server: TargetServer, strict: TargetTenant
 ) -> None:
     """Foreign and unknown keys get the same response."""
-    foreign = add_signing_key(target_server.tenant().agent(*SCOPES).signed_in())
-    beside = add_signing_key(strict.agent(*SCOPES).signed_in())
+    foreign = sign_as(target_server.tenant().agent(*SCOPES).signed_in())
+    beside = sign_as(strict.agent(*SCOPES).signed_in())
     responses = [
         SigningCaller(dora.caller, key_id, dora.signer.key).call("GET", STATS)
         for key_id in (foreign.signer.key_id, beside.signer.key_id, unknown_id("key"), "nonsense")
@@ -208,24 +207,11 @@ def test_key_of_another_client_is_rejected(
     assert there.problem == nowhere.problem == "404 not-found"
 
 
-def test_mismatched_algorithm_is_rejected(dora: SigningCaller, strict: TargetTenant) -> None:
+def test_mismatched_algorithm_is_rejected(dora: SigningCaller) -> None:
     for alg in ("ed25519", "none", "rsa-v1_5-sha256", "hmac-sha512", ""):
         response = dora.call("GET", STATS, more=f';alg="{alg}"')
         assert response.problem == "401 signature-alg-mismatch"
     assert dora.call("GET", STATS, more=';alg="hmac-sha256"').status_code == 200
-    key = rsa.generate_private_key(65537, 2048)
-    who = strict.agent(*SCOPES)
-    mine = add_signing_key(who.signed_in(" ".join(SCOPES)), key)
-    assert mine.call("GET", STATS).status_code == 200
-    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-    for secret in (public, public.rstrip(), json.dumps(public_jwk(key))):
-        forged = SigningCaller(mine.caller, mine.signer.key_id, secret)
-        assert forged.call("GET", STATS).problem == "401 signature-invalid"
-        named = forged.call("GET", STATS, more=';alg="hmac-sha256"')
-        assert named.problem == "401 signature-alg-mismatch"
-    fields = mine.fields("GET", STATS)
-    fields["Signature"] = f"sig1=:{b64(key.sign(b'x', padding.PKCS1v15(), hashes.SHA256()))}:"
-    assert mine.send("GET", STATS, b"", fields).problem == "401 signature-invalid"
 
 
 def test_clock_skew_is_limited_to_30_seconds(dora: SigningCaller) -> None:
@@ -237,3 +223,38 @@ def test_clock_skew_is_limited_to_30_seconds(dora: SigningCaller) -> None:
     ahead = dora.fields("GET", STATS, created=int(time.time()) + 25, length=5)
     assert dora.send("GET", STATS, b"", ahead).status_code == 200
     assert dora.send("GET", STATS, b"", ahead).problem == "401 signature-nonce-replayed"
+
+
+def test_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
+    tenant = alice.target_server.tenant()
+    one, other = (sign_as(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
+    mixed = SigningCaller(one.caller, other.signer.key_id, other.signer.key)
+    for method, path, body in (("GET", "A/inbox/stats", b""), ("POST", "A/inbox/claim", b"{}")):
+        assert mixed.call(method, path, body).problem == "401 signature-unknown-key"
+    fields = other.fields("GET", one.caller.address("A/inbox/stats"))
+    swapped = {**fields, **bearer(one.caller.token)}
+    assert one.send("GET", "A/inbox/stats", b"", swapped).problem == "401 signature-unknown-key"
+    assert one.call("GET", "A/inbox/stats").status_code == 200
+
+
+def test_missing_required_signature_is_rejected(alice: Attacker) -> None:
+    who = (
+        alice.target_server.tenant(require_signatures=True)
+        .agent(*SCOPES)
+        .signed_in(" ".join(SCOPES))
+    )
+    sent: list[tuple[str, str, Any]] = [
+        ("POST", "A/inbox/claim", {}),
+        ("POST", "A/inbox/commit", {"through_cursor": 0}),
+        ("POST", "A/events", {"project": "a", "type": "t", "payload": {}}),
+        ("POST", "/api/v1/events", {"recipients": [], "project": "a", "payload": {}}),
+        ("DELETE", "A/memory/a/key", None),
+    ]
+    for method, path, body in sent:
+        response = who.call(method, path, json=body)
+        assert response.problem == "401 signature-missing", path
+        wanted = response.headers["Accept-Signature"]
+        for name in ("@method", "@authority", "@path", "content-digest"):
+            assert f'"{name}"' in wanted
+        assert response.headers["WWW-Authenticate"].startswith("Bearer ")
+    assert who.call("GET", "A/inbox").status_code == 200

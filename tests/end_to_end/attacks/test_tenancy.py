@@ -51,8 +51,6 @@ def test_inbox_of_another_tenant_looks_nonexistent(alice: Attacker, rival: Attac
         ("GET", "inbox/stats", None),
         ("GET", "inbox/claims?consumer=x", None),
         ("GET", "subscribe", None),
-        ("GET", "signing-keys", None),
-        ("POST", "signing-keys", {}),
         ("POST", "inbox/claim", {"limit": 1}),
         ("POST", "inbox/settle", {"ack": [{"event_id": event, "claim_generation": 1}]}),
         ("POST", "inbox/commit", {"through_cursor": 1}),

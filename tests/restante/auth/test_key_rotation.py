@@ -46,12 +46,12 @@ def keys(database: TestDatabase) -> TokenKeys:
     """Return the token keys of a process that has created the first key."""
     database.run(epochs.current)
     created = TokenKeys("https://mail.example", SECRETS)
-    database.run(created.ensure_signing_key)
+    database.run(created.ensure_active_key)
     return created
 
 
 def signing_kid(database: TestDatabase, keys: TokenKeys) -> str:
-    return database.run(lambda s: keys.keys.get_signing_key(s, database_now(s)))[0]
+    return database.run(lambda s: keys.keys.get_active_key(s, database_now(s)))[0]
 
 
 def verifying_kids(database: TestDatabase, keys: TokenKeys) -> set[str]:
@@ -219,7 +219,7 @@ def test_other_purpose_keys_rotate_and_verify_no_tokens(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
     webhooks = ServerKeys(SECRETS, KeyPurpose.WEBHOOK)
-    hook, _ = database.run(lambda s: webhooks.get_signing_key(s, database_now(s)))
+    hook, _ = database.run(lambda s: webhooks.get_active_key(s, database_now(s)))
     token = signing_kid(database, keys)
     assert hook != token
     assert verifying_kids(database, keys) == {token}

@@ -51,14 +51,14 @@ def test_worker_verifies_token_signed_by_another(database: TestDatabase) -> None
 
 
 def test_changed_secret_key_needs_the_previous_key(database: TestDatabase) -> None:
-    database.run(TokenKeys(ISSUER, [SECRET]).ensure_signing_key)
+    database.run(TokenKeys(ISSUER, [SECRET]).ensure_active_key)
     with pytest.raises(DecryptionFailed, match="RESTANTE_SECRET_KEY_PREVIOUS"):
-        database.run(TokenKeys(ISSUER, [OTHER]).ensure_signing_key)
-    database.run(TokenKeys(ISSUER, [OTHER, SECRET]).ensure_signing_key)
+        database.run(TokenKeys(ISSUER, [OTHER]).ensure_active_key)
+    database.run(TokenKeys(ISSUER, [OTHER, SECRET]).ensure_active_key)
     rows = database.run(lambda s: s.execute(select(ServerKey.__table__)).all())
     assert len(rows) == 1
 
 
 def test_verifying_needs_no_secret_key(database: TestDatabase) -> None:
-    database.run(TokenKeys(ISSUER, [SECRET]).ensure_signing_key)
+    database.run(TokenKeys(ISSUER, [SECRET]).ensure_active_key)
     assert len(database.run(TokenKeys(ISSUER, [OTHER]).load_public_keys)) == 1

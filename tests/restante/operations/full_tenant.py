@@ -54,7 +54,6 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
     "member_session": [{"method": "link"}],
     "schedule": [{"delayed_reason": None}],
     "sign_in_link": [{"purpose": "invite"}],
-    "signing_key": [{"public_jwk": None}],
     "bulk_job": [
         {"action": "discard", "state": "running", "actor_kind": "command"}
         | dict.fromkeys(("finished_at", "canary_id"))

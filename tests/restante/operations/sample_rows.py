@@ -36,7 +36,6 @@ FITTING: dict[str, dict[str, Any]] = {
     "restante_member_session": {"method": "link"},
     "restante_scheduled_event": {"state": State.SCHEDULED, "finished_at": None},
     "restante_sign_in_link": {"purpose": "invite"},
-    "restante_signing_key": {"public_jwk": None},
     "restante_tenant": {"status": "active"},
     "restante_bulk_job": {"state": "running", "finished_at": None},
 }

@@ -6,13 +6,11 @@ import threading
 from functools import partial
 
 import pytest
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys, TokenKeys
-from restante.auth.signatures.signing_keys import SigningKeys
 from restante.crypto import DecryptionFailed, Encryptor
-from restante.ids import new_id
 from restante.members import oidc_state
 from restante.members.oidc_state import (
     LoginSecrets,
@@ -21,7 +19,7 @@ from restante.members.oidc_state import (
     create_login_state,
 )
 from restante.models import metadata
-from restante.models.auth import Credential, KeyPurpose, ServerKey, SigningKey
+from restante.models.auth import KeyPurpose, ServerKey
 from restante.models.members import OidcTransaction
 from restante.operations import epochs, reencrypt
 from restante.operations.reencrypt import (
@@ -32,7 +30,6 @@ from restante.operations.reencrypt import (
 )
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.quick
 
@@ -40,21 +37,13 @@ OLD, NEW, LOST = (letter * 20 + "-secret-of-tests" for letter in "onl")
 BOTH = [NEW, OLD]
 BY_NAME = {str(sealed): sealed for sealed in ENCRYPTED_COLUMNS}
 TOKEN_KEYS = BY_NAME["restante_server_key.private_encrypted"]
-SIGNING_KEYS = BY_NAME["restante_signing_key.secret_encrypted"]
 JOURNEYS = BY_NAME["restante_oidc_transaction.verifier_encrypted"]
 
 
-def create_encrypted_key(inbox: AgentInbox, secret_key: str) -> str:
-    """Create a signing key encrypted under a secret key and return its ID."""
-
-    def work(session: Session) -> str:
-        credential_id = new_id()
-        row = {"credential_id": credential_id, "principal_id": inbox.id, "kind": "client_secret"}
-        session.execute(insert(Credential), row | {"created_at": database_now(session)})
-        keys = SigningKeys([secret_key])
-        return keys.mint(session, inbox.id, credential_id=credential_id)[0].public_id
-
-    return inbox.run(work)
+def create_encrypted_key(database: TestDatabase, secret_key: str) -> str:
+    """Create a server key encrypted under a secret key and return its ID."""
+    keys = ServerKeys([secret_key], KeyPurpose.TOKEN)
+    return database.run(lambda s: keys.create(s, database_now(s)))[0]
 
 
 def begin_sign_in(database: TestDatabase, secret_key: str) -> LoginSecrets:
@@ -89,35 +78,17 @@ def test_every_encrypted_column_is_registered() -> None:
 def test_server_keys_are_reencrypted(database: TestDatabase) -> None:
     database.run(epochs.current)
     old = TokenKeys("https://mail.example", [OLD])
-    database.run(old.ensure_signing_key)
-    database.run(
-        lambda s: ServerKeys([OLD], KeyPurpose.WEBHOOK).get_signing_key(s, database_now(s))
-    )
+    database.run(old.ensure_active_key)
+    database.run(lambda s: ServerKeys([OLD], KeyPurpose.WEBHOOK).get_active_key(s, database_now(s)))
     with pytest.raises(DecryptionFailed):
-        database.run(TokenKeys("https://mail.example", [NEW]).ensure_signing_key)
+        database.run(TokenKeys("https://mail.example", [NEW]).ensure_active_key)
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 2, 0, ())
     new = TokenKeys("https://mail.example", [NEW])
-    database.run(new.ensure_signing_key)
-    assert new.keys._cached_key is not None
-    assert old.keys._cached_key is not None
-    assert new.keys._cached_key[0] == old.keys._cached_key[0]
-    assert new.keys._cached_key[1].thumbprint() == old.keys._cached_key[0]
-    database.run(
-        lambda s: ServerKeys([NEW], KeyPurpose.WEBHOOK).get_signing_key(s, database_now(s))
-    )
+    kid, key = database.run(lambda s: new.keys.get_active_key(s, database_now(s)))
+    assert old.keys.find_private_key(kid) is not None
+    assert key.thumbprint() == kid
+    database.run(lambda s: ServerKeys([NEW], KeyPurpose.WEBHOOK).get_active_key(s, database_now(s)))
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 0, 2, ())
-
-
-def test_signing_keys_are_reencrypted(database: TestDatabase, inbox: AgentInbox) -> None:
-    before, after = create_encrypted_key(inbox, OLD), create_encrypted_key(inbox, NEW)
-    known = database.run(lambda s: SigningKeys(BOTH).load_verifying_keys(s, inbox.id))
-    assert set(known) == {before, after}
-    assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 1, ())
-    left = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, inbox.id))
-    assert set(left) == {before, after}
-    signature = known[before].verifier.sign(b"content")
-    assert left[before].verifies(signature, b"content")
-    assert not left[after].verifies(signature, b"content")
 
 
 def test_pending_sign_ins_are_reencrypted(database: TestDatabase) -> None:
@@ -131,19 +102,18 @@ def test_pending_sign_ins_are_reencrypted(database: TestDatabase) -> None:
     assert found.verifier == ticket.verifier
 
 
-def test_undecryptable_row_is_reported_and_unchanged(
-    database: TestDatabase, inbox: AgentInbox
-) -> None:
-    lost, retained = create_encrypted_key(inbox, LOST), create_encrypted_key(inbox, OLD)
-    column = select(SigningKey.secret_encrypted).order_by(SigningKey.key_id)
-    before = database.run(lambda s: s.execute(column).scalars().all())
-    assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 0, (lost,))
-    after = database.run(lambda s: s.execute(column).scalars().all())
-    assert before[0] == after[0]
-    assert before[1] != after[1]
-    assert reencrypt_all(database, SIGNING_KEYS, NEW, LOST) == ReencryptResult(None, 1, 1, ())
-    found = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, inbox.id))
-    assert set(found) == {lost, retained}
+def test_undecryptable_row_is_reported_and_unchanged(database: TestDatabase) -> None:
+    def read_keys() -> dict[str, bytes]:
+        rows = database.run(lambda s: s.execute(select(ServerKey.__table__)).all())
+        return {row.kid: row.private_encrypted for row in rows}
+
+    lost, retained = create_encrypted_key(database, LOST), create_encrypted_key(database, OLD)
+    before = read_keys()
+    assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 1, 0, (lost,))
+    assert before[lost] == read_keys()[lost]
+    assert before[retained] != read_keys()[retained]
+    assert reencrypt_all(database, TOKEN_KEYS, NEW, LOST) == ReencryptResult(None, 1, 1, ())
+    assert reencrypt_all(database, TOKEN_KEYS, NEW) == ReencryptResult(None, 0, 2, ())
 
 
 def test_runs_in_batches_and_resumes_after_interruption(
@@ -217,7 +187,7 @@ def test_concurrent_runs_reencrypt_each_row_once(database: TestDatabase) -> None
 
 def test_a_removed_key_is_not_brought_back(database: TestDatabase) -> None:
     database.run(epochs.current)
-    database.run(TokenKeys("https://mail.example", [OLD]).ensure_signing_key)
+    database.run(TokenKeys("https://mail.example", [OLD]).ensure_active_key)
     database.run(lambda s: s.execute(delete(ServerKey)))
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 0, 0, ())
     count = select(func.count()).select_from(ServerKey)

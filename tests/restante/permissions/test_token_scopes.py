@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import (
     ProjectScope,
     Scope,
@@ -29,15 +28,12 @@ grants = st.frozensets(
     ),
     max_size=12,
 )
-kinds = st.sampled_from(list(PrincipalKind))
 
 
-@given(grants, kinds, st.text(alphabet="agentprojc:*read claimmemory", max_size=60))
-def test_a_token_never_holds_more_than_granted(
-    granted: frozenset[Scope], kind: PrincipalKind, asked: str
-) -> None:
+@given(grants, st.text(alphabet="agentprojc:*read claimmemory", max_size=60))
+def test_a_token_never_holds_more_than_granted(granted: frozenset[Scope], asked: str) -> None:
     try:
-        scopes = scopes_for_token(asked, kind, grants=granted, slugs=SLUGS)
+        scopes = scopes_for_token(asked, grants=granted, slugs=SLUGS)
     except InvalidScope:
         return
     for scope in scopes:
@@ -45,26 +41,24 @@ def test_a_token_never_holds_more_than_granted(
         assert not isinstance(scope, ProjectScope) or scope.project in SLUGS
 
 
-@given(grants, kinds)
-def test_exactly_the_granted_scopes_can_be_requested(
-    granted: frozenset[Scope], kind: PrincipalKind
-) -> None:
+@given(grants)
+def test_exactly_the_granted_scopes_can_be_requested(granted: frozenset[Scope]) -> None:
     everything = [ProjectScope(slug, verb) for slug in (*SLUGS, "gone") for verb in ScopeAction]
     for scope in [*everything, *TenantScope]:
         given_now = any(covers(grant, scope) for grant in granted) and (
             isinstance(scope, TenantScope) or scope.project in SLUGS
         )
         if given_now:
-            assert scopes_for_token(str(scope), kind, grants=granted, slugs=SLUGS) == [scope]
+            assert scopes_for_token(str(scope), grants=granted, slugs=SLUGS) == [scope]
         else:
             with pytest.raises(InvalidScope):
-                scopes_for_token(str(scope), kind, grants=granted, slugs=SLUGS)
+                scopes_for_token(str(scope), grants=granted, slugs=SLUGS)
 
 
 def test_duplicate_scopes_are_merged() -> None:
     granted = {ProjectScope("*", ScopeAction.READ)}
     text = "agent:a:read agent:a:read"
-    assert scopes_for_token(text, PrincipalKind.AGENT, grants=granted, slugs=SLUGS) == [
+    assert scopes_for_token(text, grants=granted, slugs=SLUGS) == [
         ProjectScope("a", ScopeAction.READ)
     ]
 

@@ -42,7 +42,7 @@ def test_reports_server_key_that_cannot_be_decrypted(database: TestDatabase) -> 
     assert (
         list(database.run(lambda s: TokenKeys("http://x", (SECRET_KEY,)).load_public_keys(s))) == []
     )
-    database.run(TokenKeys("http://x", (SECRET_KEY,)).ensure_signing_key)
+    database.run(TokenKeys("http://x", (SECRET_KEY,)).ensure_active_key)
     assert list(doctor.check_server_keys(ours, database)) == []
     other = settings(database, secret_key="another-secret-key-that-is-long-enough")
     (finding,) = doctor.check_server_keys(other, database)

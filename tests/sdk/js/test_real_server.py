@@ -64,7 +64,6 @@ def test_node_tests_pass_against_a_real_server(
         "echo": credentials(server.agent(*ACTIONS)),
         "names": credentials(server.agent(*ACTIONS, "callback")),
         "strict": credentials(signed_server.agent(*ACTIONS)),
-        "p256": credentials(signed_server.agent(*ACTIONS)),
     }
     run_cases(
         with_package(tmp_path / "node"), "real_server.mjs", env={"ACCOUNTS": json.dumps(accounts)}
@@ -134,13 +133,11 @@ def count_streams(page: Page) -> int:
 
 INSPECT_STATE = """async (eventId) => {
   const state = await client.core.state();
-  const {key, algorithm} = await state.key();
-  const exported = await crypto.subtle.exportKey("jwk", key).then(() => "exported", (error) => error.name);
-  return [algorithm, exported, (await state.find(eventId)).result];
+  return (await state.find(eventId)).result;
 }"""
 
 
-def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
+def test_cross_origin_tabs_share_a_stream_and_finished_events(
     signed_server: SdkServer, browser: Browser
 ) -> None:
     account = signed_server.agent(*ACTIONS)
@@ -156,9 +153,7 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
         lambda: second.evaluate("id => client.receipts.get(id)", event_id)["result"] == heard,
         "the receipt has the result",
     )
-    algorithm, exported, result = second.evaluate(INSPECT_STATE, event_id)
-    assert algorithm in ("ed25519", "ecdsa-p256-sha256")
-    assert exported == "InvalidAccessError"  # The key cannot be exported.
+    result = second.evaluate(INSPECT_STATE, event_id)
     assert result == heard
     assert count_streams(second) == 1
     close_when_idle(first)
@@ -168,6 +163,5 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     assert second.evaluate("warnings") == []
     summary = second.evaluate("agent.stop(), running")
     assert summary["acked"] == summary["claimed"] >= 1
-    assert len(account.caller.signed_in().get("A/signing-keys").json["keys"]) == 1
     context.close()
     site.close()

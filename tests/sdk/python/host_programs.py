@@ -8,6 +8,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
@@ -91,18 +92,6 @@ def fork_during_a_token_refresh_blocks_nobody() -> None:
     expect_exit(child)
 
 
-def forked_children_share_one_signing_key() -> None:
-    def sign() -> None:
-        barrier.wait()
-        client.inbox.stats()
-        keys.put(client.session.shared.signing.issued_key)
-
-    client, barrier, keys = Client(sign=True), FORK.Barrier(6), FORK.SimpleQueue()
-    for child in [fork(sign) for _ in range(6)]:
-        expect_exit(child)
-    assert len({keys.get().key_id for _ in range(6)}) == 1
-
-
 def child_of_a_killed_worker_does_not_keep_its_name() -> None:
     def work() -> None:
         with consumer_name(state_root(), "worker"):
@@ -150,7 +139,7 @@ def async_client_serves_several_event_loops() -> None:
 
 
 def login_is_refreshed_at_exit() -> None:
-    client = Client(sign=True)  # A new signing key needs a new token.
+    client = Client(_wall=lambda: time.time() + 3600)  # The saved token looks expired.
     atexit.register(client.close)
     atexit.register(client.inbox.stats)
 
@@ -220,7 +209,6 @@ def async_agent_is_stopped_from_another_thread() -> None:
 PROGRAMS = [
     forked_children_get_their_own_responses,
     fork_during_a_token_refresh_blocks_nobody,
-    forked_children_share_one_signing_key,
     child_of_a_killed_worker_does_not_keep_its_name,
     clients_results_and_errors_cross_a_spawned_pool,
     async_client_serves_several_event_loops,

@@ -151,7 +151,6 @@ def _use_agent(admin: SoakCaller, agent: SoakCaller, name: str) -> None:
 def _use_keys(site: Installation, agent: SoakCaller, name: str) -> None:
     key = ECKey.generate_key("P-256")
     public = key.as_dict(private=False)
-    agent.call_json("POST", "agents/me/signing-keys", public_jwk=public)
     path = f"admin/agents/{agent.id}/credentials"
     site.admin.call_json("POST", path, type="public_jwk", public_jwk=public)
     claims = {

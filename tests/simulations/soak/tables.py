@@ -63,7 +63,6 @@ AGED_COLUMNS = {
     "revoked_token": "expires_at",
     "sample": "sampled_at",
     "sign_in_link": "expires_at",
-    "signing_key": "revoked_at",
     "tenant_history": "expires_at",
     "bulk_job": "finished_at",
 }

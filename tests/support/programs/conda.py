@@ -13,6 +13,7 @@ from tests.support.programs.unavailable import Unavailable, run
 PACKAGES = {
     "actionlint": "actionlint==1.7.12 shellcheck==0.11.0",
     "gitea": "gitea==1.25.5",
+    "go": "go-nocgo==1.26.3",
     "kube-apiserver": "kubernetes-server==1.34.3 kubernetes-client==1.34.3 etcd==3.4.16",
     "llama-server": "llama.cpp=9222=cpu*",
     "mysql-8.0": "mysql-server==8.0.33",

@@ -14,8 +14,7 @@ from typing import Any
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
 from restante.auth.signatures.base import RawRequest
-from restante.auth.signatures.jwk import VerifyingKey
-from restante.models.auth import Algorithm
+from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 
 DATA: dict[str, Any] = json.loads((Path(__file__).parent / "rfc9421.json").read_text())
 PROFILE: dict[str, dict[str, Any]] = {v["id"]: v for v in DATA["profile_vectors"]}

@@ -6,7 +6,8 @@ the blocking or async client performs the step and sends the reply back into the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+import re
+from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, TypeAlias, TypeVar
@@ -63,7 +64,8 @@ class Request:
         content: Encoded JSON to send instead of `body`.
         rpc_message: A JSON-RPC message to send instead of `body`. Any JSON-RPC response to it counts
             as a success, whatever its HTTP status.
-        scope: Scopes that the token needs beyond the default. A trailing ``?`` marks an optional one.
+        scope: The scopes to limit the token to, or None for all that the client is granted. A
+            trailing ``?`` marks an optional one.
         hold_seconds: How long the server may hold a long poll.
         probe: A small request without effect, to tell a proxy's size limit from its downtime.
 
@@ -107,17 +109,32 @@ class NoResponse:
 
 @dataclass(frozen=True, slots=True)
 class SigningKey:
-    """A key for signing requests. Pass it to a client as `sign`.
-
-    Attributes:
-        key_id: The ID returned by ``POST /api/v1/agents/{agent_id}/signing-keys``.
-        sign: A function that returns the signature of its argument: Ed25519, ECDSA (r and s as
-            64 bytes), or RSA-PSS with SHA-512 and a 64-byte salt.
-
-    """
+    """The HMAC-SHA256 key that comes with an agent's access token, and signs only for that token."""
 
     key_id: str
-    sign: Callable[[bytes], bytes] = field(repr=False)
+    secret: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """An access token. Its times are seconds on the client's monotonic clock."""
+
+    value: str = field(repr=False)
+    expires_at: float
+    scope: str
+    life_seconds: float
+    signing_key: SigningKey | None = None
+
+    @property
+    def refresh_at(self) -> float:
+        """The time to refresh: a minute before expiry, or after 80% of a short lifetime."""
+        return self.expires_at - min(60.0, self.life_seconds * 0.2)
+
+    @property
+    def reads_claimed_projects(self) -> bool:
+        """Whether the token may read wherever it may claim. A stream covers only what it may read."""
+        scopes = set(self.scope.split())
+        return all(re.sub(":claim$", ":read", scope) in scopes for scope in scopes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,21 +172,14 @@ class Pause:
 
 @dataclass(frozen=True, slots=True)
 class Authorize:
-    """A step whose reply is an access token for `scope`, other than the `rejected` token."""
+    """A step whose reply is a `Token` for `scope`, other than the `rejected` token."""
 
     scope: str | None
     rejected: str | None
 
 
-@dataclass(frozen=True, slots=True)
-class Sign:
-    """A step whose reply is a `Signer` with a key ID other than `rejected`."""
-
-    rejected: str | None
-
-
-Reply: TypeAlias = Response | NoResponse | Signer | str | None
-Exchange = Generator[Send | Pause | Authorize | Sign, Reply, T]
+Reply: TypeAlias = Response | NoResponse | Token | None
+Exchange = Generator[Send | Pause | Authorize, Reply, T]
 
 
 def is_event_stream(status: int, headers: Mapping[str, str]) -> bool:

@@ -5,7 +5,6 @@ The functions are generators that yield requests and pauses, so the sync and asy
 
 from __future__ import annotations
 
-import base64
 import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -23,6 +22,8 @@ from restante_agent._internal.http import (
     Response,
     RetryPolicy,
     Send,
+    SigningKey,
+    Token,
     get_connection_error,
 )
 from restante_agent._internal.logs import log
@@ -30,8 +31,8 @@ from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
     USER_AGENT,
-    Token,
     build_form_post,
+    find_claim,
     parse_oauth_error,
     parse_token,
 )
@@ -109,7 +110,8 @@ def log_in(
     show_codes(codes)
     response = yield from _poll_for_tokens(endpoints, client_id, codes)
     tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
-    agent_id = _read_subject(tokens.access_token)
+    if (agent_id := find_claim(tokens.access_token, "sub")) is None:
+        raise errors.UnexpectedResponse("The access token has no subject.")
     if client_id.startswith("agt_") and agent_id != client_id:
         raise errors.UnexpectedResponse(
             f"The server issued a login for {agent_id}, but you requested {client_id}."
@@ -292,15 +294,16 @@ class LoginCredentials:
         return self.store.agent_id
 
     def reuse_token(self, stored: StoredTokens, rejected: str | None) -> Token | None:
-        """Return the stored access token, unless it is `rejected` or due for a refresh."""
+        """Return the stored access token, unless it is `rejected`, has no key or expires soon."""
         remaining = stored.expires_at - self.wall()
-        if not stored.access_token or stored.access_token == rejected:
+        if not stored.signing_key or stored.access_token == rejected:
             return None
         # More means that the clock was set back.
         if not 0 < remaining <= stored.life_seconds + 1.0:
             return None
         now = self.monotonic()
-        token = Token(stored.access_token, now + remaining, stored.scope, stored.life_seconds)
+        key = SigningKey(stored.signing_key_id, stored.signing_key)
+        token = Token(stored.access_token, now + remaining, stored.scope, stored.life_seconds, key)
         return token if now < token.refresh_at else None
 
 
@@ -310,9 +313,8 @@ def refresh_login(
     retry: RetryPolicy,
     random: Random,
     rejected: str | None = None,
-    fresh: bool = False,
 ) -> Exchange[Token]:
-    """Return an access token other than `rejected`, reusing another process's unless `fresh` is set.
+    """Return an access token other than `rejected`. Another process may have fetched it.
 
     Raises:
         LoginExpired: The login has expired, or was revoked or deleted.
@@ -323,7 +325,7 @@ def refresh_login(
     while True:
         yield from _acquire_lock(login.store, random)
         try:
-            result = yield from _try_refresh(login, rejected=rejected, fresh=fresh)
+            result = yield from _try_refresh(login, rejected=rejected)
         finally:
             login.store.unlock()
         if isinstance(result, Token):
@@ -333,13 +335,13 @@ def refresh_login(
 
 
 def _try_refresh(
-    login: LoginCredentials, *, rejected: str | None, fresh: bool
+    login: LoginCredentials, *, rejected: str | None
 ) -> Exchange[Token | errors.RestanteError | None]:
     """Make one attempt while holding the lock. Return None if the login was replaced meanwhile."""
     store = login.store
     if (stored := store.read()) is None:
         raise errors.LoginExpired("invalid_grant", store.describe_end())
-    if not fresh and (token := login.reuse_token(stored, rejected)):
+    if token := login.reuse_token(stored, rejected):
         return token
     # With the saved key, any process can repeat this request after a lost response or a crash.
     # So can a copy of the login, so the key stays only while the request may have succeeded.
@@ -398,18 +400,11 @@ def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> 
     if not isinstance(refresh_token, str) or not refresh_token:
         raise errors.UnexpectedResponse("The token endpoint did not return a refresh token.")
     expires_at = now + (token.expires_at - response.received_at)
-    return StoredTokens(
+    stored = StoredTokens(
         refresh_token, previous.client_id, token.value, token.scope, token.life_seconds, expires_at
     )
-
-
-def _read_subject(access_token: str) -> str:
-    """Return the `sub` claim (RFC 9068), unverified because the token came straight from the server."""
-    try:
-        claims = access_token.split(".")[1]
-        return str(_json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"])
-    except (ValueError, IndexError, KeyError, TypeError) as error:
-        raise errors.UnexpectedResponse("The access token has no subject.") from error
+    key = token.signing_key
+    return replace(stored, signing_key_id=key.key_id, signing_key=key.secret) if key else stored
 
 
 def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:

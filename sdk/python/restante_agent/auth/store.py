@@ -45,7 +45,8 @@ _NONCE_BYTES = 12
 class StoredTokens:
     """The tokens of a login. `expires_at` is the access token's expiry, in this machine's Unix time.
 
-    `retry_key` is set while the server may have issued a successor that is not stored yet.
+    `retry_key` is set while the server may have issued a successor that is not stored yet. The
+    signing key belongs to the access token.
     """
 
     refresh_token: str = field(repr=False)
@@ -55,6 +56,8 @@ class StoredTokens:
     life_seconds: float = 0.0
     expires_at: float = 0.0
     retry_key: str = field(default="", repr=False)
+    signing_key_id: str = ""
+    signing_key: str = field(default="", repr=False)
 
 
 class SavedLogin:

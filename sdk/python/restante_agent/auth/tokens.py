@@ -10,7 +10,14 @@ from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
 
 from restante_agent import _json, errors
-from restante_agent._internal.http import Reply, Response, Send, get_connection_error
+from restante_agent._internal.http import (
+    Reply,
+    Response,
+    Send,
+    SigningKey,
+    Token,
+    get_connection_error,
+)
 from restante_agent.version import __version__
 
 TOKEN_PATH = "/oauth/token"
@@ -28,8 +35,8 @@ _ERRORS_BY_CODE = {"invalid_client": errors.InvalidClient, "invalid_scope": erro
 class ClientCredentials:
     """The ID and secret of an agent or service, for the client credentials grant.
 
-    `scope` is a space-separated list that every token requests. None requests the server's default:
-    `read` and `claim` for an agent, and all granted scopes for a service.
+    `scope` is a space-separated list that every token requests. None requests the server's default,
+    which is all of the client's grants.
     """
 
     client_id: str
@@ -64,27 +71,6 @@ class MissingCredentials:
         return ""
 
 
-@dataclass(frozen=True, slots=True)
-class Token:
-    """An access token. Its times are seconds on the client's monotonic clock."""
-
-    value: str = field(repr=False)
-    expires_at: float
-    scope: str
-    life_seconds: float
-
-    @property
-    def refresh_at(self) -> float:
-        """The time to refresh: a minute before expiry, or after 80% of a short lifetime."""
-        return self.expires_at - min(60.0, self.life_seconds * 0.2)
-
-    @property
-    def reads_claimed_projects(self) -> bool:
-        """Whether the token may read wherever it may claim. A stream covers only what it may read."""
-        scopes = set(self.scope.split())
-        return all(re.sub(":claim$", ":read", scope) in scopes for scope in scopes)
-
-
 def parse_token(response: Response) -> Token:
     """Return the token in a successful response. Its lifetime counts from when the request left."""
     try:
@@ -96,7 +82,19 @@ def parse_token(response: Response) -> Token:
         ) from error
     if not isinstance(value, str) or str(body.get("token_type", "")).lower() != "bearer":
         raise errors.UnexpectedResponse("The token endpoint did not return a bearer token.")
-    return Token(value, response.sent_at + life_seconds, str(body.get("scope") or ""), life_seconds)
+    key_id, secret = body.get("signing_key_id"), body.get("signing_key")
+    key = SigningKey(str(key_id), str(secret)) if key_id and secret else None
+    scope = str(body.get("scope") or "")
+    return Token(value, response.sent_at + life_seconds, scope, life_seconds, key)
+
+
+def find_claim(access_token: str, name: str) -> str | None:
+    """Return a claim (RFC 9068), unverified because the token came straight from the server."""
+    try:
+        claims = access_token.split(".")[1]
+        return str(_json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))[name])
+    except (ValueError, IndexError, KeyError, TypeError):
+        return None
 
 
 def build_form_post(

@@ -15,9 +15,7 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import parse_headers
 
 _TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
-project_option = click.option(
-    "--project", help="Needed only if the agent's callback scope is not in its default project."
-)
+project_option = click.option("--project", help="Limit the access token to this project.")
 max_in_flight_option = click.option(
     "--max-in-flight",
     type=int,

@@ -49,9 +49,7 @@ publish_project_option = env_option(
     envvar="RESTANTE_PROJECT",
     help="Project to publish in. Default: the first project that you could use.",
 )
-own_project_option = click.option(
-    "--project", help="Project that it belongs to. Only agents without the read scope need this."
-)
+own_project_option = click.option("--project", help="Limit the access token to this project.")
 causation_option = click.option(
     "--causation-id",
     help="ID of the event that caused this one. Default: RESTANTE_EVENT_ID, which `listen --exec` "

@@ -21,7 +21,6 @@ from restante_agent.resources.base import (
     build_parser,
     build_post,
     generate_key,
-    with_publish_scope,
 )
 from restante_agent.types import DirectoryEntry, Event, Publication, StopReason
 from restante_agent.types.outcomes import Outage
@@ -79,7 +78,7 @@ class ApprovalInbox:
     def _find_default(self) -> DirectoryEntry:
         call = Call(build_post("/api/v1/question-inbox"), build_parser(_DefaultInbox))
         try:
-            found = self.client.perform(with_publish_scope(call, None))
+            found = self.client.perform(call)
         except errors.NotFound:
             found = _DefaultInbox(reason="This server has no default question inbox. Upgrade it.")
         except errors.Conflict as error:

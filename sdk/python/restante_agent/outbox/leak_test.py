@@ -285,7 +285,7 @@ def _expect_no_rows(name: str, keys: Collection[str]) -> Check:
 
 def _list_receipts(client: Client, correlation_id: str) -> tuple[Receipt, ...]:
     request = build_get(EVENTS_PATH, correlation_id=correlation_id)
-    return client.perform(list_all(replace(request, scope="granted"), "events", Receipt))
+    return client.perform(list_all(request, "events", Receipt))
 
 
 def _cancel_events(client: Client, correlation_id: str) -> None:

@@ -47,7 +47,7 @@ class Reporter:
         """Send a report. With `keeps_running`, the server expects further ones."""
         try:
             content = _json.dumps({**self._load_state(), "keeps_running": keeps_running})
-            request = Request(method="POST", path=REPORTS_PATH, content=content, scope="granted")
+            request = Request(method="POST", path=REPORTS_PATH, content=content)
             client = self._client.with_options(max_retries=0, timeout=TIMEOUT_SECONDS)
             client.perform(Call(request, lambda _: None))
         except RestanteError as error:

@@ -16,7 +16,6 @@ from typing import Any, Protocol, Self
 
 from restante_agent import errors
 from restante_agent._internal.http import Request, Response, parse_json_body
-from restante_agent.auth.signing import KEYS_PATH
 from restante_agent.auth.tokens import TOKEN_PATH
 from restante_agent.resources.base import Call
 from restante_agent.resources.publishing import EVENTS_PATH
@@ -194,7 +193,7 @@ def _probe(client: Publisher, publication: bytes) -> errors.RestanteError | None
 
 
 def _post(client: Publisher, content: bytes, event_count: int) -> None:
-    request = Request(method="POST", path=EVENTS_PATH, content=content, scope="granted")
+    request = Request(method="POST", path=EVENTS_PATH, content=content)
     client = client.with_options(max_retries=0, timeout=READ_SECONDS)
     client.perform(Call(request, partial(_check_response, event_count)))
 
@@ -203,8 +202,8 @@ def is_refusal(error: errors.RestanteError) -> bool:
     """Return whether Restante itself has refused a publish request."""
     if not isinstance(error, errors.ApiError):
         return False
-    # Publishing may first request a token or a signing key. Their errors say nothing about rows.
-    is_about_credentials = error.problem.instance.endswith((TOKEN_PATH, KEYS_PATH))
+    # Publishing may first request a token. Its errors say nothing about rows.
+    is_about_credentials = error.problem.instance.endswith(TOKEN_PATH)
     return error.status in _REFUSAL_STATUSES and not is_about_credentials
 
 

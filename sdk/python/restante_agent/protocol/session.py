@@ -19,20 +19,19 @@ from restante_agent._internal.http import (
     Response,
     RetryPolicy,
     Send,
-    Sign,
     Signer,
+    Token,
     get_connection_error,
     is_event_stream,
 )
 from restante_agent._internal.logs import log
 from restante_agent.auth.login import LoginCredentials, refresh_login
-from restante_agent.auth.signing import KEYS_PATH, SigningKeyFile, SigningState, parse_issued_key
+from restante_agent.auth.signing import SigningState
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
     USER_AGENT,
     ClientCredentials,
     MissingCredentials,
-    Token,
     build_form_post,
     parse_oauth_error,
     parse_token,
@@ -42,7 +41,6 @@ from restante_agent.protocol import tracing
 SMALL_BODY_BYTES = 1024
 """A 413 for a body of at most this size is never attributed to its size."""
 MAX_SIGNATURE_RETRIES = 3
-MAX_KEY_REJECTIONS = 3
 STALE_ATTEMPT_SECONDS = 60.0
 """After this long, an attempt's token or signature may have expired while the machine slept."""
 
@@ -67,6 +65,7 @@ class ApiSession:
     read_seconds: float
     random: Random
     monotonic: Callable[[], float]
+    wall: Callable[[], float]
     shared: SharedState
 
     def __post_init__(self) -> None:
@@ -120,33 +119,32 @@ class ApiSession:
         """Send a request with retries. Return its response, or raise the last attempt's error."""
         self.require_credentials()
         send, backoff = self._build_send(request), Backoff(self.retry, self.random)
-        rejected_token = rejected_key = None
+        rejected_token = None
         signature_retries, probed, retried = 0, False, False
         while True:
             started_at = self.monotonic()
             token = yield Authorize(request.scope if self.requests_scopes else None, rejected_token)
-            # A stream needs no signature, and its nonce would cost a write for every idle worker.
-            signer = None if request.stream else (yield from self._get_signer(rejected_key))
-            headers = {**send.headers, "authorization": f"Bearer {token}"}
+            if not isinstance(token, Token):
+                raise TypeError(f"The reply to Authorize must be a Token, not {token!r}.")
+            signer = self._find_signer(request, token)
+            headers = {**send.headers, "authorization": f"Bearer {token.value}"}
             reply = yield replace(send, headers=headers, signer=signer)
             self._record_version(reply)
             if isinstance(reply, Response) and _is_success(request, reply):
                 return reply
             error = self._explain_missing_scope(_to_error(reply))
-            if isinstance(error, errors.Unauthenticated) and isinstance(reply, Response):
+            if isinstance(error, errors.Unauthenticated):
                 retried = retried or error.slug == "signature-nonce-replayed"
                 if self._is_stale(started_at):
                     continue
                 # A new token cannot fix a rejected signature, which is a 401 too.
                 if rejected_token is None and not error.slug.startswith("signature-"):
-                    rejected_token = str(token)
+                    rejected_token = token.value
                     continue
                 signing = self.shared.signing
-                can_retry = self.is_agent and signature_retries < MAX_SIGNATURE_RETRIES
-                if can_retry and signing.recover_from(error.slug, reply.headers, signer):
+                can_retry = token.signing_key and signature_retries < MAX_SIGNATURE_RETRIES
+                if can_retry and signing.recover_from(error, signer):
                     signature_retries += 1
-                    if signer is not None and not signing.has_key(signer.key.key_id):
-                        rejected_key = signer.key.key_id
                     continue
             if probed := (yield from self._probe(request, send.content, error, probed=probed)):
                 continue
@@ -159,24 +157,22 @@ class ApiSession:
             )
             yield pause
 
-    def get_cached_token(self, step: Authorize, now: float) -> str | None:
+    def get_cached_token(self, step: Authorize) -> Token | None:
         """Return the cached access token, unless it was rejected or is about to expire."""
         token = self.shared.tokens.get(step.scope)
-        if token is None or token.value == step.rejected or now >= token.refresh_at:
+        if token is None or token.value == step.rejected or self.monotonic() >= token.refresh_at:
             return None
-        return token.value
+        return token
 
-    def fetch_token(
-        self, scope: str | None, rejected: str | None = None, *, fresh: bool = False
-    ) -> Exchange[Token]:
+    def fetch_token(self, scope: str | None, rejected: str | None = None) -> Exchange[Token]:
         """Get and cache an access token other than `rejected`.
 
-        With a saved login, the token may come from another process unless `fresh` is true.
+        With a saved login, the token may come from another process.
         """
         credentials = self.require_credentials()
         if isinstance(credentials, LoginCredentials):
             token = self.shared.tokens[scope] = yield from refresh_login(
-                credentials, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh
+                credentials, retry=self.retry, random=self.random, rejected=rejected
             )
             return token
         requested, backoff = scope or credentials.scope or "", Backoff(self.retry, self.random)
@@ -204,40 +200,6 @@ class ApiSession:
             else:
                 yield backoff.pause_or_raise(error)
 
-    def fetch_signer(
-        self, key_file: SigningKeyFile | None, now: float, rejected: str | None
-    ) -> Exchange[Signer | None]:
-        """Return a signer with the key in `key_file`, or request a key and save it there."""
-        signing = self.shared.signing
-        if signer := signing.adopt_key(key_file.read() if key_file else None, now, rejected):
-            return signer
-        key = signing.issued_key = parse_issued_key((yield from self._request_signing_key()), now)
-        if key_file is not None:
-            key_file.write(key)
-        return signing.get_signer(now, None)
-
-    def _request_signing_key(self) -> Exchange[Response]:
-        """Request the credential's shared key. As for a token, a refusal is an access error."""
-        backoff, rejections = Backoff(self.retry, self.random), 0
-        while True:
-            started_at = self.monotonic()
-            # The server returns a key only for a recently issued token.
-            token = yield from self.fetch_token(None, fresh=True)
-            path = f"/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}"
-            headers = {"authorization": f"Bearer {token.value}"}
-            reply = yield self._build_send(
-                Request(method="POST", path=path, body={}, headers=headers)
-            )
-            if isinstance(reply, Response) and reply.is_json_success:
-                return reply
-            error = _to_error(reply)
-            if isinstance(error, errors.TRANSIENT_ERRORS) or not isinstance(error, errors.ApiError):
-                yield backoff.pause_or_raise(error)
-            elif not self._is_stale(started_at):
-                rejections += 1
-                if rejections >= MAX_KEY_REJECTIONS:
-                    raise errors.Unauthenticated(error.problem) from error
-
     def _explain_missing_scope(self, error: errors.RestanteError) -> errors.RestanteError:
         """Replace the server's advice on scopes, which is for callers who request their own tokens."""
         if not isinstance(error, errors.InsufficientScope) or not error.required_scope:
@@ -264,13 +226,10 @@ class ApiSession:
         """Return whether an attempt is so old that its rejection says nothing about the next one."""
         return self.monotonic() - started_at > STALE_ATTEMPT_SECONDS
 
-    def _get_signer(self, rejected_key: str | None) -> Exchange[Signer | None]:
-        signer = (
-            (yield Sign(rejected_key)) if self.shared.signing.enabled and self.is_agent else None
-        )
-        if signer is not None and not isinstance(signer, Signer):
-            raise TypeError(f"The reply to Sign must be a Signer, not {signer!r}.")
-        return signer
+    def _find_signer(self, request: Request, token: Token) -> Signer | None:
+        if request.method == "GET":  # A read needs no signature, and its nonce would cost a write.
+            return None
+        return self.shared.signing.find_signer(token, self.base_url, self.wall())
 
     def _probe(
         self, request: Request, content: bytes | None, error: errors.RestanteError, *, probed: bool

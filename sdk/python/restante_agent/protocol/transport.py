@@ -16,14 +16,12 @@ import httpx2
 
 from restante_agent._internal.clock import count_steps
 from restante_agent._internal.http import (
-    Authorize,
     Exchange,
     NoResponse,
     Pause,
     Reply,
     Response,
     Send,
-    Sign,
     is_event_stream,
 )
 from restante_agent.auth.signing import signature_headers
@@ -96,7 +94,7 @@ class Transport:
     ) -> None:
         self._route, self._monotonic = route or find_route(""), monotonic
         self._pools = _Pools(partial(open_http, self._route), http)
-        self.locks = {Authorize: Lock(), Sign: Lock()}  # Each lets one thread fetch a credential.
+        self.token_lock = Lock()  # Only one thread at a time fetches a token.
 
     def send(
         self, step: Send, streams: list[httpx2.Response] | None = None
@@ -151,7 +149,7 @@ class AsyncTransport:
     ) -> None:
         self._route, self._monotonic = route, monotonic
         self._pools = _Pools(partial(_open_async_http, route), http)
-        self.locks = {Authorize: anyio.Lock(), Sign: anyio.Lock()}
+        self.token_lock = anyio.Lock()
 
     async def send(
         self, step: Send, streams: list[httpx2.Response] | None

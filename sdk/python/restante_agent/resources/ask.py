@@ -127,7 +127,7 @@ def wait_for_result(
         event_id: The ID of an event or an assignment. If the event belongs to an assignment that
             moves to another agent, the call follows it.
         timeout: The seconds to wait. 0 checks once, and None waits forever.
-        project: The event's project. Only an agent without the read scope needs it.
+        project: Limits the token to the event's project.
         require_person: Accept only a person's answer, and return it with `answered_by`, as in `ask`.
 
     Raises:

@@ -16,7 +16,6 @@ from restante_agent.types.decoding import decode
 T = TypeVar("T")
 
 LIST_PAGE_SIZE = 100
-PROJECTS_PATH = "/api/v1/publishable-projects"
 DEFAULT_PROJECT = "~"
 """In a path or a scope, the server replaces this with the client's default project."""
 
@@ -30,8 +29,6 @@ class Call(Generic[T]):
             proves that it succeeded, or None.
         if_missing: Given a NotFound error, returns the result to use instead, or None.
         next_page: Given the result so far, returns the call for the next page, or None.
-        needs_publish_scopes: The token must cover all projects in which the client may publish.
-        accepts_read_scope: With `needs_publish_scopes`: the default token will do if there are none.
 
     """
 
@@ -40,29 +37,20 @@ class Call(Generic[T]):
     recover: Callable[[errors.ApiError], T | None] | None = None
     if_missing: Callable[[errors.NotFound], T | None] | None = None
     next_page: Callable[[T], Call[T] | None] | None = None
-    needs_publish_scopes: bool = False
-    accepts_read_scope: bool = False
 
     def exchange(self, session: ApiSession) -> Exchange[T]:
         """Send the request, follow its pages, and return the parsed result."""
-        call, scope = self, self.request.scope
-        if self.needs_publish_scopes and session.requests_scopes:
-            projects = yield from _fetch_publishable_projects(session)
-            if projects or self.accepts_read_scope:
-                scope = " ".join(map(get_publish_scope, projects)) or None
+        call = self
         while True:
-            result = yield from call._exchange_once(session, scope)
+            result = yield from call._exchange_once(session)
             following = call.next_page(result) if call.next_page else None
             if following is None:
                 return result
             call = following
 
-    def _exchange_once(self, session: ApiSession, scope: str | None) -> Exchange[T]:
-        request = (
-            self.request if scope == self.request.scope else replace(self.request, scope=scope)
-        )
+    def _exchange_once(self, session: ApiSession) -> Exchange[T]:
         try:
-            response = yield from session.exchange(request)
+            response = yield from session.exchange(self.request)
         except errors.ApiError as error:
             result = self.recover(error) if self.recover and error.retried else None
             if self.if_missing and isinstance(error, errors.NotFound):
@@ -105,9 +93,9 @@ def with_project(call: Call[T], project: str | None) -> Call[T]:
 
 
 def with_publish_scope(call: Call[T], project: str | None) -> Call[T]:
-    """Return the call with the publish scope of `project`, or else of all the client's projects."""
-    request = replace(call.request, scope=get_publish_scope(project))
-    return replace(call, request=request, needs_publish_scopes=not project)
+    """Return the call with the publish scope of `project`, or else with the default token."""
+    scope = get_publish_scope(project) if project else None
+    return replace(call, request=replace(call.request, scope=scope))
 
 
 def list_all(request: Request, name: str, kind: type[T]) -> Call[tuple[T, ...]]:
@@ -130,22 +118,6 @@ def list_all(request: Request, name: str, kind: type[T]) -> Call[tuple[T, ...]]:
         return Call(replace(request, query=query), parse, next_page=next_page)
 
     return page_after((), None)
-
-
-def _fetch_publishable_projects(session: ApiSession) -> Exchange[tuple[str, ...]]:
-    """Return the projects in which the client may publish."""
-    request, parse = build_get(PROJECTS_PATH), build_parser(_ProjectList)
-    try:
-        listed = yield from Call(request, parse).exchange(session)
-    except errors.InvalidScope:  # An agent that may only publish gets no default token.
-        request = replace(request, scope=get_publish_scope(None))
-        listed = yield from Call(request, parse).exchange(session)
-    return listed.projects
-
-
-@dataclass(frozen=True, slots=True)
-class _ProjectList:
-    projects: tuple[str, ...]
 
 
 def generate_key() -> str:

@@ -8,7 +8,6 @@ from dataclasses import replace
 from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
 from restante_agent.resources.base import (
-    DEFAULT_PROJECT,
     Call,
     build_body,
     build_create,
@@ -70,15 +69,13 @@ class Callbacks(Resource[Mode]):
             headers=dict(headers) if headers else None,
         )
         request = build_create(self._path("callbacks"), body, idempotency_key)
-        return Call(
-            _with_callback_scope(request, *(slugs or [DEFAULT_PROJECT])), build_parser(Callback)
-        )
+        return Call(_with_callback_scope(request, *(slugs or ())), build_parser(Callback))
 
     @endpoint
     def list(self, *, project: str | None = None) -> Call[tuple[Callback, ...]]:
         """Return the agent's callbacks in all projects.
 
-        Pass `project` only if the agent's callback scope is not in its default project.
+        `project` limits the token to that project.
         """
         request = _with_callback_scope(build_get(self._path("callbacks")), project)
         return list_all(request, "callbacks", Callback)
@@ -119,4 +116,5 @@ class Callbacks(Resource[Mode]):
 
 
 def _with_callback_scope(request: Request, *projects: str | None) -> Request:
-    return replace(request, scope=" ".join(get_scope(project, "callback") for project in projects))
+    scope = " ".join(get_scope(project, "callback") for project in projects if project)
+    return replace(request, scope=scope or None)

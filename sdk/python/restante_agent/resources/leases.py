@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -44,7 +44,6 @@ from restante_agent.types.outcomes import (
 )
 from restante_agent.types.publishing import PublicationLike, to_publications
 
-ASK_SCOPE = "granted"
 _RESULTS = {
     "ack": types.AckResult,
     "release": types.ReleaseResult,
@@ -120,10 +119,7 @@ class LeaseCalls(Resource[Mode]):
             # because the response may be read much later, after a suspend.
             return min(response.received_at, response.sent_at + hold_seconds)
 
-        scope = _get_ask_scope(item.action for item in settlements)
-        request = Request(
-            method="POST", path=path, body=body, hold_seconds=hold_seconds, scope=scope
-        )
+        request = Request(method="POST", path=path, body=body, hold_seconds=hold_seconds)
         parse_claim = build_parser(types.Claim, sent_at=get_lease_start, results=lambda _: ())
 
         def parse(response: Response) -> types.Claim:
@@ -299,8 +295,7 @@ class Leases(Resource[Mode]):
     ) -> Call[tuple[types.SettleResult, ...]]:
         """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
         request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
-        scope = _get_ask_scope(item.action for item in settlements)
-        return Call(replace(request, scope=scope), _parse_settled)
+        return Call(request, _parse_settled)
 
     @endpoint
     def turn(
@@ -333,10 +328,11 @@ class Leases(Resource[Mode]):
             body["publish"] = [item.as_json() for item in publications]
         if settlements and not projects:
             projects = [DEFAULT_PROJECT]
-        ask_scope = _get_ask_scope(item.action for item in settlements)
+        # A question needs a scope in its event's project, which only the server knows.
+        asks = any(isinstance(item.action, Ask) for item in settlements)
         request = replace(
             build_create(self._path("inbox/turn"), body, idempotency_key),
-            scope=ask_scope or get_turn_scope(memory, publications, projects),
+            scope=None if asks else get_turn_scope(memory, publications, projects),
             probe=_build_probe(self.session),
         )
         return Call(request, build_parser(types.TurnResult, replayed=is_replayed))
@@ -351,7 +347,6 @@ def build_settle_call(session: ApiSession, item: types.Settlement, **extra: obje
         path=f"/api/v1/agents/{session.require_agent_id()}/inbox/{event_id}/{operation}",
         body=body | build_body(**extra),
         probe=_build_probe(session) if operation == "ack" else None,
-        scope=_get_ask_scope([item.action]),
     )
 
     def recover(error: ApiError) -> object:
@@ -388,11 +383,6 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
             )
     run = item.run and item.run.as_json()
     return operation, build_body(claim_generation=item.claim_generation, **fields, run=run)
-
-
-def _get_ask_scope(actions: Iterable[object]) -> str | None:
-    """Return the scope to request if a release asks. Only the server knows its event's project."""
-    return ASK_SCOPE if any(isinstance(a, Ask) for a in actions) else None
 
 
 def _keep_answers_exact(claim: types.Claim, response: Response) -> types.Claim:

@@ -95,7 +95,7 @@ class Receipts(Resource[Mode]):
             event_id: The event's ID.
             wait_seconds: Wait up to this long (at most 30) for the event to be completed,
                 quarantined, cancelled or expired.
-            project: The event's project. Only an agent without the read scope needs it.
+            project: Limits the token to the event's project.
 
         """
         path = f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}"

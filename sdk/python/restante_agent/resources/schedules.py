@@ -54,8 +54,7 @@ class Schedules(Resource[Mode]):
             cron=cron, timezone=timezone, coalesce=coalesce, event=publication.as_json()
         )
         request = Request(method="PUT", path=_schedule_path(name, "name"), body=body)
-        # The schedule may be in another project now, and a move needs the scopes of both.
-        return with_publish_scope(Call(request, build_parser(Schedule)), None)
+        return Call(request, build_parser(Schedule))
 
     @endpoint
     def create(
@@ -101,13 +100,13 @@ class Schedules(Resource[Mode]):
         Here and in the methods below, `project` limits the token to that project.
         """
         call = list_all(build_get(SCHEDULES_PATH), "schedules", Schedule)
-        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+        return with_publish_scope(call, project)
 
     @endpoint
     def get(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
         """Return a schedule with its event. Raises NotFound, also if another client created it."""
         call = Call(build_get(_schedule_path(schedule_id)), build_parser(Schedule))
-        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+        return with_publish_scope(call, project)
 
     @endpoint
     def update(
@@ -150,7 +149,7 @@ class Schedules(Resource[Mode]):
             build_parser(DeletedSchedule),
             recover=lambda error: deleted if isinstance(error, NotFound) else None,
         )
-        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+        return with_publish_scope(call, project)
 
 
 def _schedule_path(schedule_id: str, argument: str = "schedule_id") -> str:

@@ -5,7 +5,6 @@ The `raw` attribute of a response holds the JSON object as the server sent it.
 """
 
 from restante_agent._internal.http import RetryPolicy as RetryPolicy
-from restante_agent._internal.http import SigningKey as SigningKey
 from restante_agent.types.assignments import Assignment as Assignment
 from restante_agent.types.callbacks import Callback as Callback
 from restante_agent.types.callbacks import RemovedCallback as RemovedCallback

@@ -12,7 +12,7 @@ from restante_agent import _json, errors
 from restante_agent._internal.logs import log
 from restante_agent._json import to_json_value
 from restante_agent.client import AsyncApi
-from restante_agent.resources.leases import ASK_SCOPE, build_settle_call
+from restante_agent.resources.leases import build_settle_call
 from restante_agent.resources.publishing import fill_in_cause, fill_in_project
 from restante_agent.types import (
     AckResult,
@@ -67,7 +67,6 @@ async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action
             result = ending.result if isinstance(ending, Ack) else None
             await send_action(client, delivery, _reject_refused_result(event_id, result, error))
             return Outcome.REJECTED
-        client.session.shared.tokens.pop(ASK_SCOPE, None)  # A missing scope may be granted later.
         release = _release_refused_action(action, error)
         await send_action(client, delivery, release)
         log.warning(

@@ -20,9 +20,8 @@ from restante.auth.signatures.base import (
     signature_base,
 )
 from restante.auth.signatures.errors import DigestMalformed, DigestMismatch, DigestUnsupported
-from restante.auth.signatures.jwk import VerifyingKey
+from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 from restante.auth.signatures.verify import DIGEST_ALGORITHMS, check_digest
-from restante.models.auth import Algorithm
 from tests.support.vectors import rfc9421 as vectors
 
 pytestmark = pytest.mark.quick

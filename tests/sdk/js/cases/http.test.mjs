@@ -65,12 +65,10 @@ for (const [name, response] of Object.entries(RESPONSES)) {
     assert.match(log.warnings[0], /did not come from Restante/);
   });
 
-  test(`${name} fails the stream and the signing key request temporarily`, async () => {
-    for (const sign of [false, true]) {
-      const { client, inbox } = createFixture({ sign });
-      inbox.before = ({ path }) => (path === "/oauth/token" ? null : response);
-      await assert.rejects(client.subscribe(), IntermediaryError);
-    }
+  test(`${name} fails the stream temporarily`, async () => {
+    const { client, inbox } = createFixture();
+    inbox.before = ({ path }) => (path === "/oauth/token" ? null : response);
+    await assert.rejects(client.subscribe(), IntermediaryError);
   });
 }
 

@@ -9,7 +9,7 @@ import { after, test } from "node:test";
 import { Agent, Ask, AttemptFailed, catchUp, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
 import { makeDelivery } from "restante-agent/testing";
 
-import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
+import { importLib, recordingLog } from "./support.mjs";
 
 const ACCOUNTS = JSON.parse(process.env.ACCOUNTS);
 const { project } = ACCOUNTS;
@@ -183,34 +183,26 @@ test("a position from another epoch is replaced with the state's position", asyn
   await client.close();
 });
 
-for (const [name, algorithm] of [
-  ["strict", "ed25519"],
-  ["p256", "ecdsa-p256-sha256"],
-]) {
-  test(`a tenant that requires signatures gets ${algorithm} signatures with one key across processes`, async () => {
-    const runTwice = async () => {
-      for (let run = 0; run < 2; run += 1) {
-        const client = createClient(ACCOUNTS[name]);
-        await client.publish({ recipients: [client.agentId], project, payload: { type: "n", text: "Grüße" } });
-        const { events } = await client.claim({ limit: 5, leaseSeconds: 60 });
-        assert.equal(events.at(-1).producer.signed, true);
-        const stream = await client.subscribe();
-        for await (const { kind } of stream) {
-          assert.equal(kind, "ready");
-          break;
-        }
-        await assert.rejects(client.events.get("evt_" + "0".repeat(32)), NotFound);
-        const { keys } = await client.core.json("GET", `${client.core.agentPath}/signing-keys`);
-        assert.deepEqual(
-          keys.map((key) => key.algorithm),
-          [algorithm],
-        );
-        await client.close();
-      }
-    };
-    await (name === "p256" ? withoutEd25519(runTwice) : runTwice());
-  });
-}
+test("a tenant that requires signatures refuses no request", async () => {
+  const statuses = [];
+  const recordStatus = async (url, options) => {
+    const response = await fetch(url, options);
+    statuses.push(response.status);
+    return response;
+  };
+  const client = createClient({ ...ACCOUNTS.strict, fetch: recordStatus });
+  await client.publish({ recipients: [client.agentId], project, payload: { type: "n", text: "Grüße" } });
+  const { events } = await client.claim({ limit: 5, leaseSeconds: 60 });
+  assert.equal(events.at(-1).producer.signed, true);
+  await client.memory.put("a/b c+d%é", 1, { notify: true }); // The signature covers the encoded path and the query.
+  for await (const { kind } of await client.subscribe()) {
+    assert.equal(kind, "ready");
+    break;
+  }
+  await assert.rejects(client.events.get("evt_" + "0".repeat(32)), NotFound);
+  assert.ok(statuses.length > 5 && !statuses.includes(401), `${statuses}`);
+  await client.close();
+});
 
 test("two agents that ask each other from their handlers both finish", async () => {
   const clients = [createClient(ACCOUNTS.left), createClient(ACCOUNTS.right)];

@@ -307,22 +307,6 @@ export const settlementsIn = ({ path, body }, operation) =>
 /** Return all acks, releases or rejects that were sent. */
 export const settlements = (inbox, operation) => inbox.requests.flatMap((request) => settlementsIn(request, operation));
 
-/** Run `callback` with a WebCrypto that cannot generate Ed25519 keys. */
-export async function withoutEd25519(callback) {
-  const { platform } = await importLib("platform");
-  const { subtle } = platform.crypto;
-  const generateKey = subtle.generateKey.bind(subtle);
-  subtle.generateKey = async (algorithm, ...rest) => {
-    if (algorithm.name === "Ed25519") throw new DOMException("Unrecognized name.", "NotSupportedError");
-    return generateKey(algorithm, ...rest);
-  };
-  try {
-    return await callback();
-  } finally {
-    delete subtle.generateKey;
-  }
-}
-
 /** Return a client on the system clock. `machine` moves Date.now and the server's clock, but never performance.now. */
 export function createSuspendFixture(t) {
   const realNow = Date.now;

@@ -124,6 +124,8 @@ class FakeOAuthServer:
             200,
             access_token=f"e.{claims.rstrip('=')}.{refresh_token}-{len(self.requests)}",
             token_type="Bearer",
+            signing_key_id=f"key_{len(self.requests)}",
+            signing_key=f"rstk_{len(self.requests)}",
             expires_in=LIFE_SECONDS,
             refresh_token=refresh_token,
             scope="agent:demo:read",

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from datetime import UTC, datetime
-from email.utils import formatdate
 from typing import Any
 
 import httpx2
 
 from blueprints.api_common.problems import get_problem_type
 from restante.auth.signatures.base import RawRequest
-from restante.auth.signatures.jwk import VerifyingKey
+from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
-from restante.models.auth import Algorithm
+from restante.tokens import encode_base64url
 from tests.support.nonces import use_nonce
 
 AGENT = "agt_" + "1" * 32
@@ -37,7 +35,7 @@ GENERIC_BODY: dict[str, Any] = {
 
 
 class FakeSigningServer:
-    """Issues keys, and counts requests by outcome in `seen`. `now` is its Unix time."""
+    """Issues tokens with keys, and counts requests by outcome in `seen`. `now` is its Unix time."""
 
     def __init__(self, now: float = 1_900_000_000.0) -> None:
         self.now = now
@@ -46,22 +44,16 @@ class FakeSigningServer:
         self.seen: Counter[str] = Counter()
         self.signers: list[str] = []
         self.overloads = 0
-        self.token_issued_at = now
-        self.refuses_keys = False
+        self.requires_signatures = True
 
     def transport(self) -> httpx2.MockTransport:
         return httpx2.MockTransport(self.answer)
 
     def answer(self, request: httpx2.Request) -> httpx2.Response:
-        path = request.url.path
-        if path == "/oauth/token":
-            self.seen["token"] += 1
-            self.token_issued_at = self.now
-            number = self.seen["token"]
-            return self._reply(200, access_token=f"t{number}", token_type="Bearer", expires_in=600)
-        if path.endswith("/signing-keys"):
-            return self._issue_key(request)
-        slug = self._verify(request)
+        if request.url.path == "/oauth/token":
+            return self._issue_token()
+        is_required = self.requires_signatures and request.method != "GET"
+        slug = self._verify(request) if is_required or "signature" in request.headers else None
         self.seen[slug or "accepted"] += 1
         if slug is None and self.overloads:
             self.overloads -= 1
@@ -70,23 +62,19 @@ class FakeSigningServer:
             return self._problem(slug, 400 if slug.startswith("digest") else 401)
         return self._reply(200, **GENERIC_BODY)
 
-    def _issue_key(self, request: httpx2.Request) -> httpx2.Response:
-        self.seen["mint"] += 1
-        is_newest = request.headers["authorization"] == f"Bearer t{self.seen['token']}"
-        if not is_newest or self.now - self.token_issued_at > 60:
-            return self._problem("token-too-old", 403)
-        if self.refuses_keys:
-            return self._problem("too-many-keys", 409)
-        key_id, secret = f"key_{self.seen['mint']}", "s" * 43
-        self.keys[key_id] = VerifyingKey.from_material(
-            key_id, Algorithm.HMAC_SHA256, secret.encode()
-        )
+    def _issue_token(self) -> httpx2.Response:
+        self.seen["token"] += 1
+        number, claims = self.seen["token"], encode_base64url(json.dumps({"iss": ORIGIN}).encode())
+        token, key_id, secret = f"e.{claims}.{number}", f"key_{number}", f"rstk_{number}"
+        key = VerifyingKey.from_material(key_id, Algorithm.HMAC_SHA256, secret.encode())
+        self.keys[f"Bearer {token}"] = key
         return self._reply(
-            201,
-            key_id=key_id,
-            algorithm="hmac-sha256",
-            secret=secret,
-            expires_at=_format_time(self.now + DAY),
+            200,
+            access_token=token,
+            token_type="Bearer",
+            expires_in=600,
+            signing_key_id=key_id,
+            signing_key=secret,
         )
 
     def _verify(self, request: httpx2.Request) -> str | None:
@@ -100,11 +88,12 @@ class FakeSigningServer:
             origin=ORIGIN,
             headers=fields,
         )
+        key = self.keys[request.headers["authorization"]]
         try:
             parameters = verify(
                 message,
                 now=self.now,
-                find_key=self.keys.get,
+                find_key={key.key_id: key}.get,
                 read_content=lambda: request.content,
             )
             use_nonce(self.spent, parameters)
@@ -114,15 +103,14 @@ class FakeSigningServer:
         return None
 
     def _problem(self, slug: str, status: int) -> httpx2.Response:
-        return self._reply(status, "problem+json", type=f"/problems/{slug}", status=status)
+        is_time_error = slug in ("signature-expired", "signature-not-yet-valid")
+        members = {"server_time": int(self.now)} if is_time_error else {}
+        return self._reply(
+            status, "problem+json", type=f"/problems/{slug}", status=status, **members
+        )
 
     def _reply(self, status: int, kind: str = "json", /, **body: Any) -> httpx2.Response:
         headers = {
             "content-type": f"application/{kind}",
-            "date": formatdate(self.now, usegmt=True),
         }
         return httpx2.Response(status, headers=headers, content=json.dumps(body).encode())
-
-
-def _format_time(seconds: float) -> str:
-    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import anyio
@@ -252,10 +253,13 @@ def test_refresh_raises_login_busy_while_the_store_is_locked(shared: SharedLogin
     assert client.perform(ECHO_TOKEN)
 
 
-def test_fresh_token_bypasses_the_stored_one(shared: SharedLogin) -> None:
-    client = shared.client()
-    client.perform(ECHO_TOKEN)
-    client._run(client.session.fetch_token(None, fresh=True))
+def test_token_that_an_older_sdk_saved_without_a_key_is_replaced(shared: SharedLogin) -> None:
+    shared.client().perform(ECHO_TOKEN)
+    store = shared.open_store()
+    stored = store.read()
+    assert stored is not None
+    store.write(replace(stored, signing_key_id="", signing_key=""))
+    shared.client().perform(ECHO_TOKEN)
     assert shared.refreshes == 2
 
 

@@ -192,11 +192,10 @@ def test_invalid_arguments_send_nothing(
     assert inbox.requests == []
 
 
-def test_directory_uses_all_publish_scopes_and_follows_empty_pages(
+def test_directory_uses_the_default_token_and_follows_empty_pages(
     inbox: ScriptedInbox, client: Client
 ) -> None:
     inbox.script = [
-        {"projects": ["a", "b"]},
         {"agents": [{"agent_id": "agt_1", "name": "one"}], "next_page_token": "p2"},
         {"agents": [], "next_page_token": "p3"},
         {"agents": [{"agent_id": "agt_2", "name": "two"}], "next_page_token": None},
@@ -204,7 +203,7 @@ def test_directory_uses_all_publish_scopes_and_follows_empty_pages(
     assert [entry.name for entry in client.agents.list(capability="c")] == ["one", "two"]
     assert inbox.queries[-1] == {"capability": "c", "limit": "100", "page_token": "p3"}
     scopes = [body.get("scope") for _, path, _, body in inbox.requests if path == "/oauth/token"]
-    assert scopes == [None, "agent:a:publish agent:b:publish"]
+    assert scopes == [None]
 
 
 def test_causation_comes_from_the_field_the_block_or_the_environment(

@@ -81,7 +81,6 @@ def open_stream(client: Client) -> None:
     ("path", "call"),
     [
         ("/oauth/token", lambda client: client.inbox.stats()),
-        ("/signing-keys", lambda client: client.inbox.stats()),
         ("/inbox", lambda client: client.events.list(0)),
         ("/ack", lambda client: client.ack("evt_1", 1, result="done")),
         ("/reject", lambda client: client.reject("evt_1", 1, reason="no")),
@@ -93,7 +92,7 @@ def test_intermediary_response_is_a_temporary_failure(
     inbox: FakeInbox, clock: FakeClock, tmp_path: Path, *, response: Reply, path: str, call: Any
 ) -> None:
     inbox.before = lambda _, asked, __: response if asked.endswith(path) else None
-    client = make_client(inbox, clock, sign=path == "/signing-keys", state_dir=tmp_path)
+    client = make_client(inbox, clock, state_dir=tmp_path)
     with pytest.raises(IntermediaryError, match=EXPLANATION) as caught:
         call(client)
     assert get_exit_code(caught.value) == 6

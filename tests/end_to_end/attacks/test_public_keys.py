@@ -1,4 +1,4 @@
-"""Attacks on request signing keys."""
+"""Attacks on the public keys with which clients authenticate."""
 
 from __future__ import annotations
 
@@ -9,49 +9,22 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from sqlalchemy import func, select
 
-from restante.models.auth import SigningKey
+from restante.models.auth import PUBLIC_JWK, Credential
 from tests.end_to_end.attacks.http_client import JSON
-from tests.end_to_end.attacks.target_server import SCOPES, Attacker
+from tests.end_to_end.attacks.target_server import Attacker
 from tests.support.http_client import bearer
 from tests.support.signer import b64url, number, public_jwk
-from tests.support.signing_caller import SigningCaller, add_signing_key
 from tests.support.vectors import rfc9421 as vectors
 
 
-def test_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
-    tenant = alice.target_server.tenant()
-    one, other = (add_signing_key(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
-    mixed = SigningCaller(one.caller, other.signer.key_id, other.signer.key)
-    for method, path, body in (("GET", "A/inbox/stats", b""), ("POST", "A/inbox/claim", b"{}")):
-        assert mixed.call(method, path, body).problem == "401 signature-unknown-key"
-    fields = other.fields("GET", one.caller.address("A/inbox/stats"))
-    swapped = {**fields, **bearer(one.caller.token)}
-    assert one.send("GET", "A/inbox/stats", b"", swapped).problem == "401 signature-unknown-key"
-    assert one.call("GET", "A/inbox/stats").status_code == 200
+@pytest.fixture
+def admin(alice: Attacker) -> Attacker:
+    return alice.tenant.service("tenant:agents:write", "tenant:grants:write").signed_in()
 
 
-def test_missing_required_signature_is_rejected(alice: Attacker) -> None:
-    who = (
-        alice.target_server.tenant(require_signatures=True)
-        .agent(*SCOPES)
-        .signed_in(" ".join(SCOPES))
-    )
-    sent: list[tuple[str, str, Any]] = [
-        ("POST", "A/inbox/claim", {}),
-        ("POST", "A/inbox/commit", {"through_cursor": 0}),
-        ("POST", "A/events", {"project": "a", "type": "t", "payload": {}}),
-        ("POST", "/api/v1/events", {"recipients": [], "project": "a", "payload": {}}),
-        ("DELETE", "A/signing-keys/key_x", None),
-    ]
-    for method, path, body in sent:
-        response = who.call(method, path, json=body)
-        assert response.problem == "401 signature-missing", path
-        wanted = response.headers["Accept-Signature"]
-        for name in ("@method", "@authority", "@path", "content-digest"):
-            assert f'"{name}"' in wanted
-        assert response.headers["WWW-Authenticate"].startswith("Bearer ")
-    assert who.call("GET", "A/inbox").status_code == 200
-    assert who.post("A/signing-keys").status_code == 201
+def register(admin: Attacker, agent: Attacker, jwk: dict[str, Any]) -> Any:
+    body = {"type": "public_jwk", "public_jwk": jwk}
+    return admin.post(f"admin/agents/{agent.id}/credentials", body)
 
 
 def published() -> list[dict[str, str]]:
@@ -86,17 +59,19 @@ APPENDIX_B = (
 )
 
 
-def test_published_test_keys_cannot_be_registered(alice: Attacker) -> None:
+def test_published_test_keys_cannot_be_registered(admin: Attacker, alice: Attacker) -> None:
     keys = [*APPENDIX_B, *published()]
     assert len(keys) > 4
     for jwk in keys:
-        response = alice.post("A/signing-keys", {"public_jwk": jwk})
+        response = register(admin, alice, jwk)
         assert response.problem == "422 validation-error", jwk
     assert count_stored_keys(alice) == 0
 
 
 def count_stored_keys(alice: Attacker) -> int:
-    counted = select(func.count()).where(SigningKey.principal_id == alice.raw)
+    counted = select(func.count()).where(
+        Credential.principal_id == alice.raw, Credential.kind == PUBLIC_JWK
+    )
     return int(alice.target_server.run(lambda s: s.execute(counted).scalar_one()))
 
 
@@ -139,18 +114,20 @@ WEAK = weak()
 
 @pytest.mark.parametrize("what", WEAK)
 def test_weak_or_malformed_keys_are_rejected(
-    alice: Attacker, what: str, caplog: pytest.LogCaptureFixture
+    admin: Attacker, alice: Attacker, what: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Rejected keys are not stored, and private keys are never echoed."""
     caplog.set_level("INFO")
     jwk = WEAK[what]
-    response = alice.post("A/signing-keys", {"public_jwk": jwk})
+    response = register(admin, alice, jwk)
     assert response.problem == "422 validation-error"
     assert count_stored_keys(alice) == 0
     if "d" in jwk:
         assert jwk["d"] not in response.data.decode()
         assert jwk["d"] not in caplog.text
     content = b'{"public_jwk": ' + b"[" * 3000 + b"]" * 3000 + b"}"
-    fields = {**bearer(alice.token), **JSON}
-    deep = alice.client.send("POST", alice.address("A/signing-keys"), fields, content)
+    fields = {**bearer(admin.token), **JSON}
+    deep = alice.client.send(
+        "POST", alice.address(f"admin/agents/{alice.id}/credentials"), fields, content
+    )
     assert deep.status_code in (400, 422)
