@@ -140,8 +140,8 @@ class InsufficientScope(RestanteError):
         else:
             missing, them = f"lacks the scope {scopes[0]}", "it"
         super().__init__(
-            f"The token {missing}. Request {them} with the scope parameter of /oauth/token. "
-            f"If that fails, ask an administrator to grant {them}.",
+            f"The token {missing}. Ask an administrator to grant {them}. If you narrow the token "
+            f"with the scope parameter of /oauth/token, also list {them} there.",
             required_scope=scopes[0],
         )
         self.scopes = scopes

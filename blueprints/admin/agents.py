@@ -425,8 +425,8 @@ def get_agent_grants(session: Session, call: ApiRequest, agent_id: str) -> Agent
     access=any_permission(Permission.GRANTS_WRITE),
     summary="Replace an agent's grants",
     description="Replaces all of an agent's grants. Removed grants stop working within one "
-    "second, even in existing tokens. Added grants need a new token or login, except in a device "
-    "login that follows the grants. Agents cannot have `tenant:` scopes.",
+    "second, even in existing tokens. Added grants also apply at once, except to tokens and "
+    "logins with fixed scopes. Agents cannot have `tenant:` scopes.",
     examples={
         "one project": {"grants": ["agent:main:read", "agent:main:claim", "agent:*:publish"]},
         "no grants": {"grants": []},

@@ -67,8 +67,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     "insufficient-scope": ProblemText(
         "The access token is valid, but it lacks a scope that this request requires.",
         "`required_scope` names a missing scope, and the `WWW-Authenticate` header lists every "
-        "missing scope. Request a new token with those scopes in the `scope` parameter of `POST "
-        "/oauth/token`. If that returns `invalid_scope`, ask a tenant administrator to grant them. "
+        "missing scope. Ask a tenant administrator to grant them. If you narrow the token with the "
+        "`scope` parameter of `POST /oauth/token`, also list them there. "
         "No scope allows claiming in an inbox that people answer (`answered_by`).",
         {"required_scope": "agent:main:claim"},
     ),

@@ -146,7 +146,7 @@ def replace_grants(
     """Replace all of an agent's grants, and return the new ones sorted and without duplicates.
 
     A withdrawn scope stops working on every node at once, even in tokens that are already
-    issued. An added scope appears in new tokens, and in logins that follow the grants. A service's
+    issued. An added scope appears in all tokens and logins that follow the grants. A service's
     scopes cannot be changed, so a service that assigns grants cannot escalate its own privileges.
 
     Args:

@@ -40,9 +40,7 @@ def describe_effects(
 def _describe_gains(session: Session, agent_id: bytes, gained: set[Scope]) -> Iterator[str]:
     for credential in session.scalars(select_usable_credentials(session, agent_id)).all():
         label, approved = credential.label, parse_scopes((credential.scopes or "").split())
-        if credential.scopes is None:
-            yield f"{label} can use the added scopes with its next access token."
-        elif not credential.has_fixed_scopes:
+        if not credential.has_fixed_scopes:
             yield f"{label} gains the added scopes at once."
         else:
             if regained := sorted(map(str, gained & approved)):

@@ -95,7 +95,6 @@ def run_worker(client: Client, handler: Callable[[Delivery], object]) -> None:
 
 def run_indexer(client: Client) -> None:
     """Catch up and stay connected. This raises `InsufficientScope` until an admin grants `claim`."""
-    client.forget_tokens()  # Only a new token has the scopes that were granted since the last try.
     agent = Agent(client, simulate_work, consumer=CONSUMER, stream=False)
     agent.run(until_empty=True, handle_signals=False)
     run_worker(client, simulate_work)

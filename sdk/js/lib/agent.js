@@ -17,7 +17,7 @@ import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
-import { PollSchedule, uniform } from "./timing.js";
+import { PollSchedule, SCOPE_RETRY_SECONDS, uniform } from "./timing.js";
 
 /** How long handlers may take to return after their signal is aborted at shutdown. */
 const ABORT_GRACE_SECONDS = 5;
@@ -31,8 +31,6 @@ const LONG_POLL_SECONDS = 1;
 const LONG_POLL_WINDOW_SECONDS = 10;
 /** How often a worker without a stream requests the head of the inbox. */
 const HEAD_REFRESH_SECONDS = 600;
-/** How long claims leave out a project after the server denied access to it. */
-const DENIED_PROJECT_SECONDS = 60;
 const SUMMARY_KEYS = ["claimed", "acked", "known", "released", "failed", "rejected", "stale", "stopped", "unsettled"];
 const DEFAULT_LIMITS = { concurrency: 1, maxWaiting: 32, leaseSeconds: 60, drainSeconds: 20 };
 const DEFAULT_OPTIONS = { ...DEFAULT_LIMITS, stream: true, prefetch: true, ...HANDLER_OPTIONS };
@@ -636,7 +634,7 @@ class Fetcher {
     const [, project] = /^agent:([^:]+):/.exec(error.requiredScope ?? "") ?? [];
     const allowed = this.#allowedProjects();
     if (!allowed.includes(project) || allowed.length === 1) return false;
-    this.#deniedUntilByProject.set(project, clock.now() + DENIED_PROJECT_SECONDS * uniform(random, 0.8, 1.2));
+    this.#deniedUntilByProject.set(project, clock.now() + SCOPE_RETRY_SECONDS * uniform(random, 0.8, 1.2));
     return true;
   }
 

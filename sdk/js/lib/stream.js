@@ -142,7 +142,7 @@ export class NotificationListener {
     // An agent may have the claim grant without the read grant. It then works by polling.
     if (error instanceof errors.InsufficientScope || worker.shouldWaitForAccess(error)) {
       worker.logAccessDenied(ACTIVITY, error);
-      return this.#backoff.afterDenial();
+      return this.#backoff.afterDenial(error);
     }
     // A proxy may break only the stream, even by dropping its token or changing its path. So the next claim decides
     // whether this is server downtime or a fatal error.

@@ -1,4 +1,5 @@
 /** The clock, and the rules for when to retry, poll and reconnect. All times are in seconds. */
+import { InsufficientScope, InvalidScope } from "./errors.js";
 
 /** The two system clocks must disagree by more than this to count as a step. */
 const STEP_SECONDS = 0.5;
@@ -76,6 +77,8 @@ export const DEFAULT_RETRY = { attempts: 6, budgetSeconds: 60, baseSeconds: 0.25
 const MIN_POLL_SECONDS = 1;
 const MAX_POLL_SECONDS = 300;
 const MAX_BACKOFF_SECONDS = 60;
+/** The longest wait after a missing scope, so that a new grant applies within 30 seconds. */
+export const SCOPE_RETRY_SECONDS = 20;
 /** A stream is trusted once a frame arrives this long after its first. A proxy may stall it earlier. */
 const STREAM_TRIAL_SECONDS = 10;
 /** How long an idle worker waits for the next stream after an announced end, before it polls. */
@@ -86,6 +89,9 @@ export const uniform = (random, low, high) => low + random() * (high - low);
 
 /** Return the upper bound of the delay after `failures` consecutive failures. */
 export const backoffCap = (failures, base = 1) => Math.min(MAX_BACKOFF_SECONDS, base * 2 ** Math.min(failures, 10));
+
+const limitForMissingScope = (seconds, error) =>
+  error instanceof InsufficientScope || error instanceof InvalidScope ? Math.min(seconds, SCOPE_RETRY_SECONDS) : seconds;
 
 /** Return the server's `retryAfter` plus up to 25%, or if there is none, a delay between `min` and `max`. */
 export function retryDelay(random, retryAfter, min, max) {
@@ -201,7 +207,7 @@ export class PollSchedule {
       retryAfter === null ? uniform(this.#random, 0.1, backoffCap(this.#failures)) : this.#addJitter(retryAfter);
     if (!this.#failures) this.#failingSince = now;
     this.#failures += 1;
-    this.#backoffUntil = now + delay;
+    this.#backoffUntil = now + limitForMissingScope(delay, error);
     this.#pollNow = true;
   }
 
@@ -244,8 +250,8 @@ export class ReconnectBackoff {
   }
 
   /** Return the delay after the server denied access. It is never close to zero. */
-  afterDenial() {
-    const max = backoffCap(this.#failures);
+  afterDenial(error) {
+    const max = limitForMissingScope(backoffCap(this.#failures), error);
     this.#failures += 1;
     return uniform(this.#random, max / 2, max);
   }

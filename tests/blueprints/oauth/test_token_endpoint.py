@@ -23,15 +23,34 @@ def test_client_credentials_grant_returns_a_working_token(world: World) -> None:
     bob = world.agent("acme", "bob", ["agent:main:read", "agent:main:claim", "agent:main:publish"])
     response = bob.request_token()
     assert response.status_code == 200
-    assert response.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
+    assert response.json.keys() == {
+        "access_token",
+        "token_type",
+        "expires_in",
+        "scope",
+        "signing_key_id",
+        "signing_key",
+    }
     assert response.json["token_type"] == "Bearer"
     assert 0 < response.json["expires_in"] <= 600
-    assert response.json["scope"] == "agent:main:claim agent:main:read"
+    assert response.json["scope"] == "agent:main:claim agent:main:publish agent:main:read"
     assert response.headers["Cache-Control"] == "no-store"
     assert identify_token(world, response.json["access_token"]) == {
         "id": bob.id,
-        "scopes": ["agent:main:claim", "agent:main:read"],
+        "scopes": ["agent:main:claim", "agent:main:publish", "agent:main:read"],
     }
+
+
+def test_only_a_token_without_a_scope_gains_later_grants(
+    world: World, admin: Caller, ci: Caller
+) -> None:
+    narrowed = world.agent("acme", "bob", ["agent:main:claim"])
+    default = narrowed.signed_in()
+    assert narrowed.claim() == default.claim() == []
+    admin.call_json("PUT", f"admin/agents/{default.id}/grants", grants=["agent:*:claim"])
+    ci.publish(default, project="other")
+    assert narrowed.claim() == []
+    assert len(default.claim()) == 1
 
 
 def test_granted_stands_for_the_clients_grants(world: World) -> None:

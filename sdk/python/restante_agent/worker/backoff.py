@@ -16,6 +16,8 @@ from restante_agent.types import Claim, Reconnect
 MIN_POLL_SECONDS = 1.0
 MAX_POLL_SECONDS = 300.0
 MAX_BACKOFF_SECONDS = 60.0
+SCOPE_RETRY_SECONDS = 20.0
+"""The longest wait after a missing scope, so that a new grant applies within 30 seconds."""
 STREAM_TRIAL_SECONDS = 10.0
 """A stream is trusted once a frame arrives this long after its first. A proxy may stall it earlier."""
 RECONNECT_GRACE_SECONDS = 3.0
@@ -25,6 +27,11 @@ RECONNECT_GRACE_SECONDS = 3.0
 def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
     """Return the longest wait after this many failures. It doubles each time, up to a minute."""
     return min(MAX_BACKOFF_SECONDS, base_seconds * 2.0 ** min(failures, 10))
+
+
+def _limit_for_missing_scope(seconds: float, error: errors.RestanteError | None) -> float:
+    lacks_scope = isinstance(error, errors.InsufficientScope | errors.InvalidScope)
+    return min(seconds, SCOPE_RETRY_SECONDS) if lacks_scope else seconds
 
 
 class PollSchedule:
@@ -119,6 +126,7 @@ class PollSchedule:
             delay = self._add_jitter(retry_after)
         else:
             delay = self._random.uniform(0.1, get_backoff_ceiling(self._failures))
+            delay = _limit_for_missing_scope(delay, error)
         if not self._failures:
             self._failing_since = now
         self._failures += 1
@@ -152,9 +160,9 @@ class ReconnectBackoff:
         self._failures += 1
         return self._random.uniform(0.0, ceiling)
 
-    def after_denial(self) -> float:
+    def after_denial(self, error: errors.RestanteError | None = None) -> float:
         """Return the wait after the server denied access. It is never close to zero."""
-        ceiling = get_backoff_ceiling(self._failures)
+        ceiling = _limit_for_missing_scope(get_backoff_ceiling(self._failures), error)
         self._failures += 1
         return self._random.uniform(ceiling / 2, ceiling)
 

@@ -44,7 +44,12 @@ from restante_agent.resources.base import generate_key
 from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject
 from restante_agent.worker import actions
-from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
+from restante_agent.worker.backoff import (
+    SCOPE_RETRY_SECONDS,
+    AccessLog,
+    describe_cursor_gone,
+    describe_throttle,
+)
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal, Position
 from restante_agent.worker.outage import HandlerStart
@@ -71,7 +76,6 @@ A stop does not abort it. Behind a proxy, the server could still claim an event 
 LONG_POLL_WINDOW_SECONDS = 10.0
 """Claims wait only this long after an empty claim, because only those advance the saved position."""
 HEAD_REFRESH_SECONDS = 600.0
-PROJECT_RETRY_SECONDS = 60.0
 """How long claims leave out a project after the server denied access to it."""
 SHUTDOWN_RETRY = RetryPolicy(attempts=3, budget_seconds=3.0)
 
@@ -718,7 +722,7 @@ class Fetcher:
         allowed, now = self._get_allowed_projects(), state.clock.monotonic()
         with state.changed:
             if len(parts) == 3 and parts[1] in allowed and len(allowed) > 1:
-                delay = PROJECT_RETRY_SECONDS * state.random.uniform(0.8, 1.2)
+                delay = SCOPE_RETRY_SECONDS * state.random.uniform(0.8, 1.2)
                 self._denied_until[parts[1]] = now + delay
                 state.schedule.wake()
             else:

@@ -136,7 +136,7 @@ class NotificationListener:
         # An agent that may claim but not read has no stream, and relies on polling.
         if isinstance(error, InsufficientScope) or self._state.should_wait_for_access(error):
             self._access.denied(error)
-            return self._backoff.after_denial()
+            return self._backoff.after_denial(error)
         # A proxy may break only the stream, even by dropping its token or changing its path. So the
         # next claim decides whether this is server downtime or a fatal error.
         is_news = isinstance(error, IntermediaryError) and not self._state.downtime.is_ongoing

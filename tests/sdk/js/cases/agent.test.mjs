@@ -169,7 +169,7 @@ test("untilEmpty does not wait for lost access", async () => {
   assert.deepEqual(fixture.inbox.row(eventId).effects, ["ack"]);
 });
 
-test("a denied project is left out of claims for about a minute", async () => {
+test("a denied project is left out of claims for about 20 seconds", async () => {
   const fixture = createFixture();
   const claims = [];
   const agent = new Agent(fixture.client, () => null, { stream: false, projects: ["a", "b"], log: recordingLog() });
@@ -186,7 +186,7 @@ test("a denied project is left out of claims for about a minute", async () => {
     ["a,b", "a,b", "a"],
   );
   const nextFullClaim = claims.slice(3).find(([projects]) => projects === "a,b");
-  assert.ok(nextFullClaim[1] - claims[1][1] >= 48);
+  assert.ok(nextFullClaim[1] - claims[1][1] >= 16);
 });
 
 const createAgent = ({ client }, handler = () => null) =>

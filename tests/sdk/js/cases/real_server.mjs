@@ -190,7 +190,7 @@ test("a tenant that requires signatures refuses no request", async () => {
     statuses.push(response.status);
     return response;
   };
-  const client = createClient({ ...ACCOUNTS.strict, fetch: recordStatus });
+  const client = createClient(ACCOUNTS.strict, { fetch: recordStatus });
   await client.publish({ recipients: [client.agentId], project, payload: { type: "n", text: "Grüße" } });
   const { events } = await client.claim({ limit: 5, leaseSeconds: 60 });
   assert.equal(events.at(-1).producer.signed, true);

@@ -19,9 +19,14 @@ from restante_agent.errors import (
     Unauthenticated,
     parse_error,
 )
-from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, ReconnectBackoff
+from restante_agent.worker.backoff import (
+    MAX_BACKOFF_SECONDS,
+    SCOPE_RETRY_SECONDS,
+    AccessLog,
+    PollSchedule,
+    ReconnectBackoff,
+)
 from restante_agent.worker.journal import Position
-from restante_agent.worker.loop import PROJECT_RETRY_SECONDS
 from tests.sdk.python.agents import ManualFetcher, claim_requests
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
@@ -118,13 +123,13 @@ def test_denied_project_does_not_block_the_others(
     inbox.publish()
     before = clock.now
     assert [run.once(), run.once()] == [0, 1]
-    assert clock.now - before < PROJECT_RETRY_SECONDS / 2
+    assert clock.now - before < SCOPE_RETRY_SECONDS / 2
     assert claim_requests(inbox)[-1]["projects"] == ["demo"]
-    clock.now += 2 * PROJECT_RETRY_SECONDS
+    clock.now += 2 * SCOPE_RETRY_SECONDS
     assert run.once() == 0
     assert claim_requests(inbox)[-1]["projects"] == ["a", "demo"]
     inbox.before = pass_through
-    clock.now += 2 * PROJECT_RETRY_SECONDS
+    clock.now += 2 * SCOPE_RETRY_SECONDS
     run.once()
     assert claim_requests(inbox)[-1]["projects"] == ["a", "demo"]
     assert len(logged(caplog, "Access denied")) == len(logged(caplog, "Access restored")) == 1
@@ -198,3 +203,11 @@ def test_reader_waits_for_access_only_if_it_had_access(
     with pytest.raises((OAuthError, Unauthenticated, InsufficientScope)):
         next(fresh.pages())
     fresh.close()
+
+
+def test_worker_without_a_scope_tries_again_within_30_seconds() -> None:
+    error = InvalidScope("invalid_scope", "This client has no scope in any project.")
+    schedule, backoff = PollSchedule(random=Random(1), now=0), ReconnectBackoff(random=Random(1))
+    for _ in range(50):
+        schedule.claim_failed(error, now=0)
+        assert max(schedule.due_at(), backoff.after_denial(error)) < 30
