@@ -43,8 +43,8 @@ class ActionNotAllowed(NoSingleScope):
     def __init__(self, action: ScopeAction, *scopes: str) -> None:
         wanted = " or ".join(scopes) or f"the {action} scope for your project"
         super().__init__(
-            f"The token has no {action} scope for any project. Request a token with {wanted}. "
-            "If that fails, ask an administrator to grant the scope.",
+            f"The token has no {action} scope for any project. Ask an administrator to grant {wanted}. "
+            "If you narrow the token with the scope parameter of /oauth/token, also list it there.",
             *scopes,
         )
         self.action = action

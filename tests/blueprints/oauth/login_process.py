@@ -13,9 +13,11 @@ import signal
 import sys
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from restante_agent import Client, RestanteError
 from restante_agent._internal.http import Request, Response
+from restante_agent.auth.login import LoginCredentials
 from restante_agent.auth.store import SavedLogin
 from restante_agent.resources.base import Call
 from tests.support.clock import FakeClock
@@ -50,7 +52,8 @@ def main(url: str, agent_id: str, folder: str, how: str) -> None:
             clock.now = float(line)
             try:
                 if how == "fresh":
-                    client._run(client.session.fetch_token(None, fresh=True))
+                    with patch.object(LoginCredentials, "reuse_token", return_value=None):
+                        client._run(client.session.fetch_token(None))
                 answer = str(client.perform(READ_INBOX))
             except RestanteError as error:
                 answer = f"{type(error).__name__}: {error}"

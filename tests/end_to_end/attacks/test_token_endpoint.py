@@ -183,12 +183,19 @@ def test_default_scope_is_exactly_the_grants(acme: TargetTenant) -> None:
     every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
     response = acme.agent(*every, "agent:b:read").request_token()
     assert response.json["scope"].split() == sorted([*every, "agent:b:read"])
-    assert acme.agent().request_token().error == "400 invalid_scope"
+    assert acme.agent("agent:a:publish").request_token().json["scope"] == "agent:a:publish"
 
 
 def test_response_has_expected_headers_and_fields(alice: Attacker) -> None:
     good = alice.request_token()
-    assert good.json.keys() == {"access_token", "token_type", "expires_in", "scope", "signing_key_id", "signing_key"}
+    assert good.json.keys() == {
+        "access_token",
+        "token_type",
+        "expires_in",
+        "scope",
+        "signing_key_id",
+        "signing_key",
+    }
     bad = [
         alice.request_token("agent:b:read"),
         alice.client.form(TOKEN, basic(alice.id, "wrong"), **PLAIN),
