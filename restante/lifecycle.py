@@ -336,6 +336,7 @@ class ClaimEnd(IntEnum):
     RELEASED = 1
     LEASE_EXPIRED = 2
     ASKED = 3
+    CONSUMER_EXITED = 4  # A release that `restore_lease` can undo.
 
 
 # A dict lookup is five times as fast as calling the enum.
@@ -362,5 +363,5 @@ def check_fence(event: EventRow, generation: int, now: datetime) -> StaleReason 
         return StaleReason.RECLAIMED
     if state is State.CLAIMED:
         return None
-    was_released = event.claim_ended_by in (ClaimEnd.RELEASED, ClaimEnd.ASKED)
+    was_released = event.claim_ended_by not in (ClaimEnd.NONE, ClaimEnd.LEASE_EXPIRED)
     return StaleReason.RELEASED if was_released else StaleReason.LEASE_EXPIRED

@@ -23,8 +23,10 @@ from tests.support.programs import (
     conda,
     debian,
     identity_providers,
+    langchain_clients,
     local_model,
     node_postgres,
+    openapi_generator,
     seekdb,
 )
 from tests.support.programs.a2a_clients.install import install_javascript_client
@@ -73,6 +75,10 @@ TOOLS: dict[str, Callable[[], object]] = {
     "agent frameworks": launch.install_frameworks,
     "openapi-python-client": generators.install_python_generator,
     "openapi-typescript": generators.install_typescript_generator,
+    "OpenAPI Generator": openapi_generator.install_java_libraries,
+    "OAuth for Go": openapi_generator.install_go_libraries,
+    "LangChain's MCP adapters": langchain_clients.install_python,
+    "LangChain.js": langchain_clients.install_javascript,
     **{tool: partial(conda.install, tool) for tool in conda.PACKAGES},
 }
 
@@ -90,6 +96,11 @@ OUTSIDE_CI = (
     "mcp-remote",
     "openapi-python-client",
     "openapi-typescript",
+    "OpenAPI Generator",
+    "OAuth for Go",
+    "go",
+    "LangChain's MCP adapters",
+    "LangChain.js",
 )
 """The tools that only `--all` fetches, because their tests opt out of CI."""
 

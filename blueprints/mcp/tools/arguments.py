@@ -23,20 +23,10 @@ class Arguments(BaseModel):
     model_config = ConfigDict(extra="forbid", allow_inf_nan=False)
 
 
-# The types are spelled out because clients pass an untyped argument as a string.
-JsonValue = Annotated[
-    RawValue,
-    WithJsonSchema(
-        {
-            "anyOf": [
-                {"type": "object", "additionalProperties": True},
-                {"type": "array", "items": {}},
-                *({"type": name} for name in ("string", "number", "boolean", "null")),
-            ]
-        }
-    ),
-]
-JsonObject = Annotated[RawObject, WithJsonSchema({"type": "object", "additionalProperties": True})]
+_OBJECT = WithJsonSchema({"type": "object", "additionalProperties": True})
+JsonObject = Annotated[RawObject, _OBJECT]
+JsonValue = Annotated[RawValue, _OBJECT]
+"""Accepts any value but declares an object, because some model providers require a single type."""
 
 Id = Annotated[str, Field(min_length=1, max_length=64)]
 LeaseHandle = Annotated[str, Field(description="The `lease` that claim returned.")]
@@ -68,7 +58,7 @@ PageToken = Annotated[
 After = Annotated[int, Field(ge=0, le=MAX_INT64, description="Where the previous page ended.")]
 Limit = Annotated[int, Field(ge=1, le=100)]
 MemoryKey = Annotated[str, Field(min_length=1, max_length=MAX_KEY_LENGTH)]
-MemoryValue = Annotated[JsonValue, Field(description="Null deletes the key.")]
+MemoryValue = Annotated[JsonValue | None, Field(description="Omit it to delete the key.")]
 Version = Annotated[
     int | None,
     Field(ge=0, le=MAX_INT64, description="Write only if the key has this version (0: unset)."),
@@ -80,9 +70,9 @@ def _wrap_name(value: object) -> object:
     return [value] if isinstance(value, str) and not value.startswith("[") else value
 
 
-_Names = Annotated[list[str], Field(min_length=1, max_length=MAX_RECIPIENTS)]
 To = Annotated[
-    _Names,
-    BeforeValidator(_wrap_name, json_schema_input_type=str | _Names),
-    Field(description="An agent's name or ID, or a list of them."),
+    list[str],
+    Field(min_length=1, max_length=MAX_RECIPIENTS),
+    BeforeValidator(_wrap_name),
+    Field(description="The names or IDs of agents."),
 ]

@@ -31,7 +31,8 @@ class Options(QueryModel):
     Attributes:
         project: Only events in these projects are counted and claimed. Empty means all projects.
         lease_seconds: The default is long, because nothing renews the lease of a remote client.
-        claim_id: The ID for this call's claim, with which the proxy can resume its leases.
+        claim_id: The ID for this call's claim, with which the proxy can resume its leases. A
+            call that names a lease then restores it, if an earlier proxy released it at its exit.
         resumed: `<event_id>:<first>:<current>`: the generations that a resumed lease has had.
     """
 

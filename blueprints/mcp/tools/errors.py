@@ -47,7 +47,7 @@ _NEXT_STEPS: dict[type[errors.RestanteError], str] = {
     "error that explains what is missing.",
     errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
     errors.CursorGone: "That revision is too old. Call memory_get with after=0.",
-    errors.LimitReached: "Nothing was changed. Delete keys with memory_put and a null value.",
+    errors.LimitReached: "Nothing was changed. Delete keys with memory_put and no value.",
     errors.IdempotencyInFlight: "Repeat the same call, unchanged, in a few seconds.",
     errors.Overloaded: "Repeat the same call, unchanged, in a few seconds.",
     errors.OutcomeUnknown: "Repeat the same call, unchanged, in a few seconds. After a claim, "

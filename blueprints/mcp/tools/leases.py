@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import orjson
+from sqlalchemy.orm import Session
 
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
@@ -22,9 +23,13 @@ from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.json_text import iter_members
+from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.live_claims import get_claim
+from restante.inbox.leasing.restore import restore_lease
 from restante.inbox.reading.receipts import get_receipt_with_cause
 from restante.inbox.state import reports
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import ScopeAction
 
 Event = dict[str, Any]
 """An event as the API returns it. Its payload, progress and answer are `orjson.Fragment` values."""
@@ -72,15 +77,29 @@ def using_lease(context: ToolContext, handle: str) -> Iterator[Lease]:
         if _HANDLE.fullmatch(f"{handle}:1"):
             raise ToolFailure(f"{handle} is an event ID, not a lease.", _FIND_LEASE_STEP)
         raise unknown
+    lease = _follow_resumptions(context, Lease(match[1], int(match[2])))
+    if context.options.claim_id is not None:
+        context.run(partial(_restore, context, lease))
     context.leases[handle] = True
     try:
-        yield _follow_resumptions(context, Lease(match[1], int(match[2])))
+        yield lease
     except StaleClaim:
         context.leases[handle] = False
         raise
     except NotFound:
         context.leases[handle] = False
         raise unknown from None
+
+
+def _restore(context: ToolContext, lease: Lease, session: Session, agent: Principal) -> None:
+    request = ClaimOptions(
+        projects=agent.require_any(ScopeAction.CLAIM),
+        lease_seconds=context.options.lease_seconds,
+        consumer=context.consumer,
+        claim_id=context.options.claim_id,
+    )
+    event_id = bytes.fromhex(lease.event_id.removeprefix("evt_"))
+    restore_lease(session, agent, request, event_id, lease.claim_generation)
 
 
 def _follow_resumptions(context: ToolContext, lease: Lease) -> Lease:

@@ -58,7 +58,7 @@ def _list_entries(context: ToolContext, project: str | None, after: int, limit: 
 def memory_put(
     context: ToolContext,
     key: arguments.MemoryKey,
-    value: arguments.MemoryValue,
+    value: arguments.MemoryValue = None,
     lease: arguments.CauseLease = None,
     project: arguments.Project = None,
     if_version: arguments.Version = None,
@@ -70,7 +70,7 @@ def memory_put(
     if if_version is not None:
         headers = {"If-Match": f'"{if_version}"'} if if_version else {"If-None-Match": "*"}
     try:
-        if value.value is None:
+        if value is None:
             with suppress(NotFound):
                 context.call("agents.delete_memory_key", path, headers=headers)
         else:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from pydantic import WithJsonSchema
-
-from blueprints.api_common.fields import RawValue
 from blueprints.api_common.idempotency import REPLAY_HEADERS
-from blueprints.mcp.tools.arguments import After, CauseLease, Id, IdempotencyKey, Limit, PageToken
+from blueprints.mcp.tools.arguments import (
+    After,
+    CauseLease,
+    Id,
+    IdempotencyKey,
+    JsonValue,
+    Limit,
+    PageToken,
+)
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found
 from blueprints.mcp.tools.leases import Event
@@ -62,12 +65,7 @@ def room_read(context: ToolContext, room_id: Id, after: After = 0, limit: Limit 
 def room_post(
     context: ToolContext,
     room_id: Id,
-    payload: Annotated[
-        RawValue,
-        WithJsonSchema(
-            {"anyOf": [{"type": "string"}, {"type": "object", "additionalProperties": True}]}
-        ),
-    ],
+    payload: JsonValue,
     lease: CauseLease = None,
     idempotency_key: IdempotencyKey = None,
 ) -> Result:

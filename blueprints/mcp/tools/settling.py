@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
+from orjson import Fragment
 from pydantic import Field
 
 from blueprints.mcp.tools import arguments, errors
@@ -23,13 +24,14 @@ from restante.inbox.events.failures import MAX_MESSAGE_LENGTH
 MAX_TURN_ITEMS = 100
 """The number of events, and of memory keys, that one result can list."""
 CLAIM_NEXT_STEP = "Call claim for the next event."
+_NULL = Fragment(b"null")
 
 
 class Memory(arguments.Arguments):
     """A write to the agent's memory."""
 
     key: arguments.MemoryKey
-    value: arguments.MemoryValue
+    value: arguments.MemoryValue = None
     project: arguments.Project = None
     if_version: arguments.Version = None
 
@@ -56,7 +58,9 @@ def ack(
         event = load_event(context, lease, may_have_ended=True)  # This call may be a repeat.
         parts["publish"] = [build_publication(context, message, event) for message in messages]
         parts["memory"] = [
-            dict(write) | {"project": write.project or event["project"]} for write in writes
+            dict(write)
+            | {"project": write.project or event["project"], "value": write.value or _NULL}
+            for write in writes
         ]
     return _settle(context, lease, "ack", {"result": result}, **parts)
 

@@ -48,6 +48,20 @@ class _CompactSchema(GenerateJsonSchema):
         return NoDefault if schema["default"] is None else schema["default"]
 
 
+def _make_plain(schema: dict[str, Any], definitions: dict[str, Any]) -> dict[str, Any]:
+    """Replace references and exclusive bounds, which some model providers reject."""
+    plain = dict(schema)
+    if reference := plain.pop("$ref", None):
+        plain |= definitions[reference.rpartition("/")[2]]
+    if "exclusiveMinimum" in plain:
+        plain["minimum"] = plain.pop("exclusiveMinimum")
+    if items := plain.get("items"):
+        plain["items"] = _make_plain(items, definitions)
+    if fields := plain.get("properties"):
+        plain["properties"] = {name: _make_plain(fields[name], definitions) for name in fields}
+    return plain
+
+
 class Tool:
     """A function that takes a `ToolContext` and then the tool's arguments.
 
@@ -66,10 +80,12 @@ class Tool:
 
     def define(self) -> dict[str, Any]:
         """Return the MCP `Tool` object."""
+        schema = self._arguments.model_json_schema(schema_generator=_CompactSchema)
+        definitions = schema.pop("$defs", {})
         return {
             "name": self.name,
             "description": " ".join((self._function.__doc__ or "").split()),
-            "inputSchema": self._arguments.model_json_schema(schema_generator=_CompactSchema),
+            "inputSchema": _make_plain(schema, definitions),
             "annotations": dict(zip(_HINTS, self._effect.value, strict=True)),
         }
 

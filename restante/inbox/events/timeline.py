@@ -78,6 +78,14 @@ def _trim(session: Session, event_ids: Sequence[bytes]) -> None:
     _DELETE.defer(session, [tuple(row) for row in session.execute(too_old)])
 
 
+def delete_release(session: Session, event_id: bytes, generation: int) -> None:
+    """Delete the entry of a release that has been undone."""
+    query = select(EventHistory.event_id, EventHistory.entry_id).filter_by(
+        event_id=event_id, generation=generation, kind=TimelineKind.RELEASED
+    )
+    _DELETE.defer(session, [tuple(row) for row in session.execute(query)])
+
+
 def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
     """Return an event's last timeline entries as JSON objects, oldest first."""
     rows = session.execute(

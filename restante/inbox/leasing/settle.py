@@ -75,6 +75,8 @@ class Release:
     `ask` is a question for one recipient, and excludes both and the delay. An empty project stands
     for the event's. Pass such a release to `ask.ask_and_wait`, which sets `question_id`.
 
+    `consumer_exited` lets `restore.restore_lease` undo the release.
+
     Only callbacks use the last two fields. `outage_error` becomes the event's last error without
     counting as an attempt. `min_delay_seconds` is a lower bound for the retry delay after `error`.
     """
@@ -87,6 +89,7 @@ class Release:
     run: RunReport | None = None
     ask: Publication | None = None
     question_id: bytes | None = None
+    consumer_exited: bool = False
     outage_error: Failure | None = None
     min_delay_seconds: float = 0
 
@@ -321,7 +324,10 @@ def _decide(
         )
         return not_null(change)._replace(is_outage=True, outage=settlement.outage)
     limit = context(session).limits.max_releases
-    return transitions.decide(row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit)
+    change = transitions.decide(
+        row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit
+    )
+    return not_null(change)._replace(consumer_exited=settlement.consumer_exited)
 
 
 def _decide_ask(row: LockedEvent, question_id: bytes | None, now: datetime) -> Change:
@@ -477,7 +483,10 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
             claimed_by(consumer),
         )
     )
-    outcomes = settle_many(session, agent, [Release(*row) for row in held])
+    releases = [
+        Release(event_id, generation, consumer_exited=True) for event_id, generation in held
+    ]
+    outcomes = settle_many(session, agent, releases)
     timers.run_due(session, agent.id, nowait=True)
     transitions.report_quarantines(session, lapses.list_unreported(session, agent.id, consumer))
     return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)

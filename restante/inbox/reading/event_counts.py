@@ -97,7 +97,7 @@ def load_last_claim(
     completed_at = case((columns.state == State.COMPLETED.value, columns.finished_at))
     keeps_returning = (
         (columns.releases > 1)
-        & (columns.claim_ended_by == ClaimEnd.RELEASED.value)
+        & columns.claim_ended_by.in_((ClaimEnd.RELEASED.value, ClaimEnd.CONSUMER_EXITED.value))
         & (columns.state != State.QUARANTINED.value)
     )
     taken_at = case(

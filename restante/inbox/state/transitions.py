@@ -70,6 +70,12 @@ class NewLease(NamedTuple):
     resumable: bool = False
 
 
+class RestoredLease(NewLease):
+    """A lease whose release is undone. It keeps its generation."""
+
+    __slots__ = ()
+
+
 class Change(NamedTuple):
     """One event's move to a new state.
 
@@ -88,6 +94,7 @@ class Change(NamedTuple):
         outage: The reason that the agent gave for that outage.
         is_provisional: The lease has lapsed, and its holder has said that it will resume.
         question_id: The question that the event starts to wait for.
+        consumer_exited: This is a release of all leases of a consumer.
     """
 
     row: EventRow
@@ -106,6 +113,7 @@ class Change(NamedTuple):
     outage: str | None = None
     is_provisional: bool = False
     question_id: bytes | None = None
+    consumer_exited: bool = False
 
     @property
     def row_with_content(self) -> LockedEvent | None:
@@ -384,6 +392,8 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     if change.failure is not None and not change.is_outage:
         return columns._replace(releases=0)
     earlier_attempts = max(row.attempts - 1, 0)  # An abandoned claim may have returned its attempt.
+    if change.consumer_exited and change.state is State.CLAIMABLE:
+        columns = columns._replace(claim_ended_by=ClaimEnd.CONSUMER_EXITED)
     if trigger is Trigger.RELEASE:
         releases = 0 if change.not_before or change.is_outage else row.releases + 1
         return columns._replace(attempts=earlier_attempts, releases=releases)
@@ -680,17 +690,23 @@ _TIMELINE_KINDS = {
 _SUPERSEDED = (State.CANCELLED, lifecycle.SUPERSEDED)
 
 _NO_LEASE: dict[str, Any] = {"claim_expires_at": None, "consumer": None}
+_LEASED: dict[str, Any] = {
+    "state": State.CLAIMED.value,
+    "attempts": InboxEvent.attempts + 1,
+    "due_at": bindparam("claim_expires_at"),
+    "not_before": None,
+    "claim_ended_by": ClaimEnd.NONE.value,
+}
 _UPDATES: dict[type, BulkUpdate] = {
     NewLease: BulkUpdate(
         InboxEvent,
         *NewLease._fields,
-        state=State.CLAIMED.value,
+        **_LEASED,
         claim_generation=InboxEvent.claim_generation + 1,
-        attempts=InboxEvent.attempts + 1,
         first_claimed_at=func.coalesce(InboxEvent.first_claimed_at, bindparam("claimed_at")),
-        due_at=bindparam("claim_expires_at"),
-        not_before=None,
-        claim_ended_by=ClaimEnd.NONE.value,
+    ),
+    RestoredLease: BulkUpdate(
+        InboxEvent, *NewLease._fields, **_LEASED, releases=InboxEvent.releases - 1
     ),
     _FinalColumns: BulkUpdate(
         InboxEvent, *_FinalColumns._fields, **_NO_LEASE, due_at=None, not_before=None

@@ -31,6 +31,8 @@ TOOL_RETRY = RetryIfNoEffect(attempts=4, budget_seconds=10.0)
 """Few retries, because MCP clients cancel slow tool calls. The error tells the model to call again."""
 MAX_WAIT_SECONDS = 60.0
 """No tool waits for longer than this."""
+RESTORE_ATTEMPTS = 2
+"""The proxy of a parallel call can hold the same lease, and exit during the first attempt."""
 RECONNECT_SECONDS = 2.0
 METHOD_NOT_FOUND, INTERNAL_ERROR = -32601, -32603
 _VERSION_KEY = "io.modelcontextprotocol/protocolVersion"
@@ -143,11 +145,7 @@ class Proxy:
         await leases.recover()
         await leases.resume_expired()
         if message.tool == "claim":
-            async with leases.claiming() as claim_id:
-                sent_at = elapsed_seconds()
-                text, response = await self._post(message, [("claim_id", claim_id)])
-                leases.add(_get_lease_report(response).get("held", ()), claim_id, sent_at)
-            return text, response
+            return await self._post_claim(message)
         if message.tool == "held":  # Listing a lease does not count as using it.
             await leases.add_unanswered()
             return await self._post(message)
@@ -155,13 +153,25 @@ class Proxy:
             resumed = leases.list_resumed(message.text)
             text, response = await self._post(message, [("resumed", item) for item in resumed])
             report = _get_lease_report(response)
-            if not (report.get("ended") and _as_object(response.get("result")).get("isError")):
+            if not _is_lease_refused(response):
                 break
             # The machine may have slept during the call. A refused call has changed nothing.
             await leases.resume_expired(refused=report["ended"])
             if set(leases.list_resumed(message.text)) <= set(resumed):
                 break
         leases.update(report)
+        # An earlier proxy may have released the lease at its exit. A claim ID restores it.
+        for _ in range(RESTORE_ATTEMPTS):
+            if _is_lease_refused(response):
+                text, response = await self._post_claim(message)
+        return text, response
+
+    async def _post_claim(self, message: Message) -> tuple[bytes, dict[str, Any]]:
+        """Forward a call that may take leases, and keep them."""
+        async with self._leases.claiming() as claim_id:
+            sent_at = elapsed_seconds()
+            text, response = await self._post(message, [("claim_id", claim_id)])
+            self._leases.add(_get_lease_report(response).get("held", ()), claim_id, sent_at)
         return text, response
 
     async def _post(
@@ -223,6 +233,10 @@ class Proxy:
 def _get_lease_report(response: dict[str, Any]) -> dict[str, Any]:
     meta = _as_object(_as_object(response.get("result")).get("_meta"))
     return _as_object(meta.get("restante/leases"))
+
+
+def _is_lease_refused(response: dict[str, Any]) -> bool:
+    return bool(_get_lease_report(response).get("ended") and response["result"].get("isError"))
 
 
 def _as_object(value: object) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from typing import Any
 
 import jsonschema
@@ -24,6 +25,10 @@ ARGUMENT_NAMES = {
     *("seconds", "delay_seconds", "deadline_seconds", "unread_timeout_seconds"),
     *("limit", "after", "page_token", "continuation"),
 }
+PLAIN_KEYWORDS = {
+    *("type", "description", "default", "enum", "properties", "required", "additionalProperties"),
+    *("items", "minItems", "maxItems", "minimum", "maximum", "minLength", "maxLength", "pattern"),
+}
 SCHEMAS = {tool["name"]: tool["inputSchema"] for tool in list_tools()}
 
 
@@ -34,13 +39,38 @@ def test_list_has_at_most_16_tools_in_14_kb(alice: Caller, version: str) -> None
     assert max(len(response.data), len(json.dumps(response.json))) <= MAX_TOOL_LIST_BYTES
 
 
+def walk(schema: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    yield schema
+    for child in schema.get("properties", {}).values():
+        yield from walk(child)
+    if schema.get("type") == "array":
+        yield from walk(schema["items"])
+
+
+@pytest.mark.parametrize("tool", sorted(SCHEMAS))
+def test_schema_is_plain(tool: str) -> None:
+    """Some model providers reject unions, references and values without a type."""
+    for schema in walk(SCHEMAS[tool]):
+        assert schema.keys() <= PLAIN_KEYWORDS
+        assert schema["type"] in ("object", "array", "string", "integer", "number", "boolean")
+
+
+def test_memory_key_can_be_deleted_without_null(model: ToolCaller, alice: Caller) -> None:
+    alice.publish(alice)
+    ack = {"lease": model.claim()["lease"], "memory": [{"key": "k"}]}
+    for tool, arguments in (("memory_put", {"key": "k"}), ("ack", ack)):
+        model.ok("memory_put", key="k", value={"n": 1})
+        jsonschema.validate(arguments, SCHEMAS[tool])
+        model.ok(tool, **arguments)
+        assert not model.ok("memory_get", key="k")["found"]
+
+
 def test_one_thing_has_one_name_and_one_type_in_all_tools() -> None:
     types: dict[str, Any] = {}
-    for tool, schema in (*SCHEMAS.items(), *SCHEMAS["ack"]["$defs"].items()):
-        for name, argument in schema["properties"].items():
-            if (tool, name) != ("room_post", "payload"):  # A post can also be plain text.
-                kind = argument.get("type") or argument["anyOf"]
-                assert types.setdefault(name, kind) == kind, (tool, name)
+    for tool, root in SCHEMAS.items():
+        for schema in walk(root):
+            for name, argument in schema.get("properties", {}).items():
+                assert types.setdefault(name, argument["type"]) == argument["type"], (tool, name)
     assert types.keys() == ARGUMENT_NAMES
 
 
@@ -50,11 +80,11 @@ def test_required_arguments_are_enough(
 ) -> None:
     alice.publish(alice, payload={"text": "x" * 10_000})
     room = alice.post("rooms", {"project": "main", "name": "r", "members": ["bob"]}).json
-    values = {"to": "bob", "payload": {"n": 1}, "key": "k", "value": 1, "reason": "no"}
+    values = {"to": ["bob"], "payload": {"n": 1}, "key": "k", "reason": "no"}
     values |= model.claim() | room
     arguments = {name: values[name] for name in SCHEMAS[tool].get("required", ())}
     if tool == "ask":  # Model APIs reject a top-level anyOf, so the description states the choice.
-        arguments |= {"to": "bob", "seconds": 0}
+        arguments |= {"to": ["bob"], "seconds": 0}
     jsonschema.validate(arguments, SCHEMAS[tool])
     model.ok(tool, **arguments)
 

@@ -17,7 +17,9 @@ import anyio.lowlevel
 import httpx2
 import pytest
 from mcp_types.methods import validate_server_result
+from sqlalchemy import func, select
 
+from restante.models.inbox import InboxEvent
 from restante_agent import AsyncClient
 from restante_agent._internal import clock
 from restante_agent.cli.options import Connection
@@ -480,3 +482,88 @@ async def test_withdrawn_access_tells_the_model_to_stop(
     assert "Stop and tell your user" in (await harness.call("held"))["next"]
     assert admin.post(f"admin/agents/{alice.id}/enable").status_code == 200
     assert (await harness.call("held"))["leases"] == []
+
+
+@pytest.fixture
+def call_once(connect: Callable[..., Any]) -> Callable[..., Any]:
+    """Call a tool through a proxy that exits afterwards, as LangChain's adapters do."""
+
+    async def call(name: str, **arguments: Any) -> dict[str, Any]:
+        async with connect() as harness:
+            return await harness.call(name, **arguments)
+
+    return call
+
+
+@pytest.fixture
+async def earlier_lease(call_once: Callable[..., Any], alice: Caller) -> str:
+    """A lease whose proxy has exited."""
+    alice.publish(alice, max_attempts=1, ordering_key="k")
+    return (await call_once("claim"))["leases"][0]["lease"]
+
+
+@pytest.mark.parametrize(
+    ("tool", "arguments", "status"),
+    [
+        ("ack", {}, "completed"),
+        ("ack", {"memory": [{"key": "k", "value": 1}]}, "completed"),
+        ("release", {}, "pending"),
+        ("release", {"error": "It broke."}, "quarantined"),
+        ("reject", {"reason": "No."}, "quarantined"),
+    ],
+)
+async def test_next_proxy_ends_a_lease_once(
+    call_once: Callable[..., Any], earlier_lease: str, tool: str, arguments: Any, status: str
+) -> None:
+    for _ in range(2):
+        assert (await call_once(tool, lease=earlier_lease, **arguments)).get("status") == status
+    assert "has ended" in (await call_once("renew", lease=earlier_lease))["error"]
+
+
+async def test_lease_lasts_through_many_proxies_and_its_event_returns_after_each(
+    call_once: Callable[..., Any], earlier_lease: str, alice: Caller, bob: Caller, world: World
+) -> None:
+    message = {"to": bob.id, "payload": {}}
+    calls = {"renew": {}, "publish": message, "ask": message | {"seconds": 0}, "memory_get": {}}
+    for tool, arguments in calls.items():
+        assert "error" not in await call_once(tool, lease=earlier_lease, **arguments)
+        assert alice.get("A/inbox").json["claimable"] == 1
+    assert len(bob.claim()) == 2
+    releases = select(func.max(InboxEvent.releases))
+    assert world.state.database.run(lambda session: session.scalar(releases)) == 1
+    event_id = (await call_once("ack", lease=earlier_lease))["event_id"]
+    assert alice.get(f"events/{event_id}").json["attempts"] == 1
+
+
+async def test_next_proxy_reads_the_rest_of_a_large_event(
+    call_once: Callable[..., Any], alice: Caller
+) -> None:
+    alice.publish(alice, payload={"text": "x" * 10_000})
+    (lease,) = (await call_once("claim"))["leases"]
+    assert "error" not in await call_once("read_more", continuation=lease["continuation"])
+
+
+async def test_next_proxy_cannot_settle_after_another_claim(
+    call_once: Callable[..., Any], connect: Callable[..., Any], earlier_lease: str
+) -> None:
+    async with connect() as other:
+        later_lease = await other.claim()
+        assert "reclaimed" in (await call_once("ack", lease=earlier_lease))["error"]
+    assert "reclaimed" in (await call_once("ack", lease=earlier_lease))["error"]
+    assert (await call_once("ack", lease=later_lease)).get("status") == "completed"
+
+
+async def test_released_lease_is_not_restored_for_http_or_another_agent(
+    connect: Callable[..., Any], earlier_lease: str, alice: Caller, bob: Caller
+) -> None:
+    async with connect(bob) as other:
+        assert "no lease" in (await other.call("ack", lease=earlier_lease))["error"]
+    event_id = earlier_lease.partition(":")[0]
+    assert alice.post(f"A/inbox/{event_id}/ack", {"claim_generation": 1}).status_code == 409
+
+
+async def test_next_proxy_cannot_settle_a_cancelled_event(
+    call_once: Callable[..., Any], earlier_lease: str, alice: Caller
+) -> None:
+    alice.post(f"events/{earlier_lease.partition(':')[0]}/cancel", {"reason": "Obsolete."})
+    assert "cancelled" in (await call_once("ack", lease=earlier_lease))["error"]
