@@ -16,9 +16,13 @@ from restante.models.accounts import Client, GrantedScope, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 
 
-def find_first_project(session: Session, tenant_id: bytes) -> str | None:
-    """Return the slug of the tenant's oldest project, or None if it has no project."""
-    return next(iter(_list_oldest_first(session, tenant_id)), None)
+def find_only_project(session: Session, tenant_id: bytes) -> str | None:
+    """Return the slug of the tenant's project, or None unless it has exactly one.
+
+    Use this for a default that gives access, which must never choose among projects.
+    """
+    slugs = _list_oldest_first(session, tenant_id)
+    return slugs[0] if len(slugs) == 1 else None
 
 
 def find_default_project(

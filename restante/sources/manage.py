@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session, joinedload, selectinload, with_expression
 from restante import errors
 from restante.accounts import caps
 from restante.accounts.admin import AdminCaller
-from restante.accounts.default_project import find_first_project
+from restante.accounts.default_project import find_only_project
 from restante.accounts.names import check_name
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
@@ -66,7 +66,7 @@ def create_source(
 ) -> Source:
     """Create a source. `recipients` are agent names or public ids.
 
-    The default `project` is the tenant's first.
+    `project` can be None if the tenant has exactly one.
     `secret` can be None, because some providers issue it only after they have been given the URL.
     `settings` are any of `_OPTIONAL_SETTINGS`, and `newest_only` (see `_expand_newest_only`).
 
@@ -79,9 +79,11 @@ def create_source(
     if secret is not None:
         source_secrets.check_secret(scheme, secret)
     if project is None:
-        project = find_first_project(session, admin.tenant_id)
+        project = find_only_project(session, admin.tenant_id)
     if project is None:
-        raise errors.ValidationFailed.at("/project", "is required. Create a project first")
+        raise errors.ValidationFailed.at(
+            "/project", "is required unless the tenant has exactly one project"
+        )
     source_id, now = new_id(), database_now(session)
     settings |= {"name": name, "project": project, "recipients": recipients}
     _expand_newest_only(scheme, settings, ())

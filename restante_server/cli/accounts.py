@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import create_agent
 from restante.accounts.clients import find_client, list_clients
-from restante.accounts.default_project import find_first_project
+from restante.accounts.default_project import find_only_project
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import get_grants, set_default_project
 from restante.accounts.names import check_name, resolve_agent_id
@@ -67,12 +67,12 @@ GRANT_HELP = (
     "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. The "
     f"actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. You can change the "
     "scopes later with `restante agent grant` and `restante agent revoke`. Default: "
-    f"{', '.join(DEFAULT_AGENT_ACTIONS)} in the tenant's first project."
+    f"{', '.join(DEFAULT_AGENT_ACTIONS)} in the tenant's project, if it has only one."
 )
 SCOPE_HELP = (
     "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
     f"any of {', '.join(TenantScope)}. Repeat the option for more scopes. You cannot change the "
-    "scopes later. Default: publish in the tenant's first project."
+    "scopes later. Default: publish in the tenant's project, if it has only one."
 )
 
 
@@ -431,8 +431,9 @@ def agent_create(
     _print_client(found, name, scopes, **(build_a2a_urls(found.public_id) if a2a else {}))
     if is_new and not scopes:
         print_notice(
-            "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
-            "with `restante agent grant`."
+            "Warning: the agent has no scopes, so it cannot read or publish events. Default scopes "
+            "apply only if the tenant has exactly one project. Grant scopes with "
+            "`restante agent grant`."
         )
 
 
@@ -456,23 +457,27 @@ def service_create(tenant: str, name: str, *, scopes: Sequence[str], if_missing:
     shown only once.
     """
     scopes = scopes or _list_default_scopes(tenant, [ScopeAction.PUBLISH])
-    if not scopes:
-        raise click.UsageError(
-            "The tenant has no project. Run `restante project create` first, or pass --scope."
+
+    def create(session: Session) -> EnrolledClient:
+        if not scopes:
+            raise click.UsageError(
+                "Pass --scope, such as agent:PROJECT:publish. A default scope applies only if the "
+                "tenant has exactly one project."
+            )
+        tenant_id = get_tenant(session, tenant).id
+        return create_service(
+            session, tenant_id, name=name, scopes=scopes, audit=command_audit_context()
         )
+
     found, _ = get_or_create(
-        _build_finder(tenant, PrincipalKind.SERVICE, name),
-        lambda s: create_service(
-            s, get_tenant(s, tenant).id, name=name, scopes=scopes, audit=command_audit_context()
-        ),
-        if_missing=if_missing,
+        _build_finder(tenant, PrincipalKind.SERVICE, name), create, if_missing=if_missing
     )
     _print_client(found, name, scopes)
 
 
 def _list_default_scopes(tenant: str, actions: Sequence[ScopeAction]) -> list[str]:
-    """Return the scopes for these actions in the tenant's first project, if it has one."""
-    slug = run(lambda session: find_first_project(session, get_tenant(session, tenant).id))
+    """Return the scopes for these actions in the tenant's project, if it has only one."""
+    slug = run(lambda session: find_only_project(session, get_tenant(session, tenant).id))
     return [f"agent:{slug}:{action}" for action in actions] if slug else []
 
 

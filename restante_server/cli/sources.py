@@ -131,7 +131,9 @@ def source() -> None:
     help=f"The provider, or how it signs its deliveries: {', '.join(Scheme)}.",
 )
 @click.option(
-    "--project", metavar="SLUG", help="The project of the events. Default: the tenant's first."
+    "--project",
+    metavar="SLUG",
+    help="The project of the events. Required if the tenant has several.",
 )
 @recipient_option(required=True)
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)

@@ -33,6 +33,8 @@ from restante.permissions.scopes import ProjectScope, parse_scope
 blueprint = Blueprint("new_agent", __name__)
 
 DEFAULT_PRESET = "consumer_publisher"
+_NOT_CHOSEN = "?"
+"""The value of the prompt in the list of projects. An empty value creates a project."""
 _CONSENT = "console.consent.show"
 _ERRORS = {
     "name": ("name", "The name"),
@@ -107,6 +109,8 @@ def create_from_form(
 
 def _prepare_scopes(session: Session, slugs: Sequence[str], project: str) -> list[ProjectScope]:
     """Create the project if it is new, and return the chosen preset's scopes."""
+    if project == _NOT_CHOSEN:
+        raise ValidationFailed.at("/project", "is required. Choose a project from the list")
     if project not in slugs:
         if request.form.get("project"):
             raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
@@ -145,14 +149,19 @@ def build_fields(slugs: Sequence[str], requested: str) -> dict[str, Any]:
     parsed = map(parse_scope, dict.fromkeys(requested.split()[:MAX_GRANTS]))
     scopes = [scope for scope in parsed if isinstance(scope, ProjectScope)]
     named = [scope.project for scope in scopes if scope.project != ALL_PROJECTS]
-    project = next(iter(named), request.args.get("project") or next(iter(slugs), ""))
-    field = "project" if project in slugs else "new_project"
+    choices = [(slug, slug) for slug in slugs]
+    if len(slugs) > 1:  # A default must not choose among projects.
+        choices.insert(0, (_NOT_CHOSEN, "Choose a project"))
+    choices.append(("", "Create a project…"))
+    project = next(iter(named), request.args.get("project") or choices[0][0])
+    field = "project" if project in dict(choices) else "new_project"
     submitted, texts = "name" in request.form, list(map(str, scopes))
     values = request.form.to_dict() if submitted else {field: project, "preset": DEFAULT_PRESET}
     fields = ("name", "project", "new_project", "preset", "capabilities")
     return {
         "values": {name: values.get(name, "") for name in fields},
         "slugs": slugs,
+        "project_choices": choices,
         "presets": PRESETS,
         "requested_scopes": texts,
         "checked_scopes": request.form.getlist("scope") if submitted else texts,

@@ -79,6 +79,7 @@ def create_agent(server: SeededServer, page: Page, name: str, *, signed: bool = 
     page.goto("/inboxes")
     page.get_by_role("link", name="New agent").first.click()
     page.get_by_label("Name", exact=True).fill(name)
+    page.locator("#project").select_option("billing")
     page.get_by_role("button", name="Create agent").click()
     expect(page.locator("#connection h2")).to_have_text("Waiting for first connection…")
 

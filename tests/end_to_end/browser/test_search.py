@@ -58,6 +58,7 @@ def test_back_returns_to_payloads_and_to_the_page_of_a_secret(
 
             page.goto("/inboxes/new")
             page.locator("#name").fill("packer")
+            page.locator("#project").select_option("billing")
             page.get_by_role("button", name="Create agent").click()
             with context.expect_page():
                 page.get_by_role("link", name="Send test event").last.click()

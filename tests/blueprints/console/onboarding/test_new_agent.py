@@ -168,3 +168,10 @@ def test_connect_page_warns_if_the_agent_cannot_claim(world: World, admin: Brows
     reader = world.agent("acme", "reader", verbs("main", "read"))
     admin.get(f"/inboxes/{reader.id}/connect")
     assert "cannot claim events in any project" in admin.page.text
+
+
+def test_form_does_not_choose_among_projects(world: World, admin: Browser) -> None:
+    admin.get(PATH)
+    assert admin.submit(PATH, name="packer").status_code == 422
+    assert "The project is required" in admin.page.text
+    assert read_grants(world) is None
