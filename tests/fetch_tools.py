@@ -98,7 +98,6 @@ OUTSIDE_CI = (
     "openapi-typescript",
     "OpenAPI Generator",
     "OAuth for Go",
-    "go",
     "LangChain's MCP adapters",
     "LangChain.js",
 )

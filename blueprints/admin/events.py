@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Annotated, Literal
 
-from pydantic import Field, model_validator
+from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
@@ -15,10 +15,11 @@ from blueprints.api_common.endpoint import run_as_caller
 from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
+from restante.accounts.names import NO_REASON
 from restante.bulk.jobs import BulkRequest, read_job
 from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.erasure import agents, events
-from restante.errors import RepublishRefused, ValidationFailed
+from restante.errors import RepublishRefused
 from restante.ids import Prefix, decode_id
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
@@ -89,21 +90,13 @@ class CancelFilter(RequestModel):
 
 
 class BulkCancelRequest(RequestModel):
-    """The events to cancel, and the reason. A dry run needs no reason."""
+    """The events to cancel, and the reason."""
 
     filter: CancelFilter = Field(description="Selects the events. It must not be empty.")
     reason: Reason | None = Field(
-        None,
-        description="The reason, which senders see in their receipts. Required unless `dry_run` "
-        "is true.",
+        None, description="The reason, which senders see in their receipts."
     )
     dry_run: bool = Field(False, description="Count the events without changing anything.")
-
-    @model_validator(mode="after")
-    def _require_reason(self) -> BulkCancelRequest:
-        if self.reason is None and not self.dry_run:
-            raise ValidationFailed.at("/reason", "is required unless dry_run is true")
-        return self
 
 
 _CANCEL_REASON = "A faulty release published these."
@@ -139,7 +132,7 @@ def cancel_events(call: ApiRequest, body: BulkCancelRequest) -> ApiResponse[jobs
     """Start a job that cancels pending and scheduled events."""
     filters = WaitingFilter(**body.filter.model_dump())
     chosen = select_waiting(app_state().database, call.admin, filters)
-    request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or "")
+    request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or NO_REASON)
     return run_as_caller(
         call,
         lambda session: jobs.start_or_preview_job(session, call, request, dry_run=body.dry_run),
@@ -150,7 +143,8 @@ class EraseRequest(RequestModel):
     """The reason for erasing."""
 
     reason: Reason = Field(
-        description="The reason, which stays in the audit log. Do not include the data to erase."
+        NO_REASON,
+        description="The reason, which stays in the audit log. Do not include the data to erase.",
     )
 
 

@@ -18,7 +18,7 @@ from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
-from restante.accounts.names import resolve_agent_id
+from restante.accounts.names import NO_REASON, resolve_agent_id
 from restante.bulk.jobs import BulkRequest
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
@@ -190,7 +190,7 @@ class Amendment(fields.RequestModel):
 
 
 class BulkFields(fields.RequestModel):
-    """The events to act on, and the reason. A dry run needs no reason."""
+    """The events to act on, and the reason."""
 
     filter: QuarantineFilter | None = Field(
         default=None,
@@ -200,9 +200,7 @@ class BulkFields(fields.RequestModel):
         Annotated[list[fields.IdText], Field(min_length=1, max_length=MAX_JOB_EVENTS)] | None
     ) = Field(default=None, description="The IDs of the events. Provide either this or `filter`.")
     reason: fields.Reason | None = Field(
-        None,
-        description="The reason, which is recorded with each event. Required unless `dry_run` is "
-        "true.",
+        None, description="The reason, which is recorded with each event."
     )
     dry_run: bool = Field(False, description="Count the events without changing anything.")
     force: bool = Field(
@@ -215,8 +213,6 @@ class BulkFields(fields.RequestModel):
     def _validate_required_fields(self) -> BulkFields:
         if (self.filter is None) == (self.event_ids is None):
             raise PydanticCustomError("one_of", "Provide either filter or event_ids, but not both.")
-        if self.reason is None and not self.dry_run:
-            raise ValidationFailed.at("/reason", "is required unless dry_run is true")
         return self
 
     def to_job_request(
@@ -230,7 +226,7 @@ class BulkFields(fields.RequestModel):
         return BulkRequest(
             action=action,
             chosen=selection,
-            reason=self.reason or "",
+            reason=self.reason or NO_REASON,
             force=self.force,
             **options,
         )

@@ -99,7 +99,10 @@ class SourceOptions(BaseModel):
 
 class _CreateFields(RequestModel):
     name: _Name
-    project: OptionalProject = None
+    project: OptionalProject = Field(
+        None,
+        description="The slug of the project to publish in. Required if the tenant has several.",
+    )
     recipients: _Recipients
     scheme: _SchemeName = Field(description="How the provider signs. It cannot be changed later.")
     secret: _Secret
@@ -112,7 +115,9 @@ class CreateSourceRequest(SourceOptions, _CreateFields):
 class _UpdateFields(RequestModel):
     name: _Name = ""
     project: _Project = ""
-    recipients: _Recipients = Field(default_factory=list)
+    recipients: _Recipients | None = Field(
+        None, description="The names or IDs of the new recipients. Null leaves them unchanged."
+    )
     secret: _Secret = ""
     revoke_old_secrets: bool = Field(
         default=False,
@@ -271,6 +276,8 @@ def update_source(
 ) -> Source:
     """Update a source's settings or secret."""
     secrets, changes = app_state().source_secrets, body.model_dump(exclude_unset=True)
+    if body.recipients is None:
+        changes.pop("recipients", None)
     return _describe(manage.update_source(session, call.admin, secrets, source_id, **changes))
 
 

@@ -71,8 +71,9 @@ class CreateCallbackRequest(RequestModel):
         f"Create one with `{CREATE_SECRET}`."
     )
     mode: Literal["notify", "deliver"] = Field(
+        default="deliver",
         description="`notify` sends a notification when events are available. `deliver` claims "
-        "the events and sends them."
+        "the events and sends them.",
     )
     projects: Projects | None = Field(
         default=None,

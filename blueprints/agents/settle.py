@@ -19,7 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 from time import monotonic
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import (
     AfterValidator,
@@ -59,11 +59,18 @@ from restante.errors import (
 )
 from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events.failures import Failure
+from restante.inbox.events.publication import QUESTION_TYPE
 from restante.inbox.events.runs import RunReport
 from restante.inbox.leasing.ask import ask_and_wait, point_to_ask
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
-from restante.inbox.leasing.schemas import AttemptError, ReportedOutage, ReportedRun
+from restante.inbox.leasing.schemas import (
+    DEFAULT_REJECTION,
+    AttemptError,
+    RejectionReason,
+    ReportedOutage,
+    ReportedRun,
+)
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction
@@ -147,6 +154,8 @@ class Question(AddressedPublication):
 
     It cannot have an `idempotency_key` or an `ordering_key`.
     """
+
+    default_type: ClassVar[str] = QUESTION_TYPE
 
     recipients: Annotated[list[fields.AgentAddress], Field(min_length=1, max_length=1)] = Field(
         description="The name or ID of one question inbox or agent."
@@ -240,8 +249,8 @@ class ReleaseRequest(LeaseRequest):
 class RejectRequest(LeaseRequest):
     """A request to quarantine a claimed event that can never be processed."""
 
-    reason: Annotated[str, Field(min_length=1, max_length=2000)] = Field(
-        description="Why the event cannot be processed."
+    reason: RejectionReason = Field(
+        DEFAULT_REJECTION, description="Why the event cannot be processed."
     )
 
     def to_settlement(self, event_id: bytes) -> Reject:

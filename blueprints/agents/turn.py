@@ -59,9 +59,8 @@ def _wrap_in_list(value: Any) -> Any:
     return [value] if type(value) is dict else value
 
 
-def _or_single(item: Any) -> BeforeValidator:
-    """Return a validator that accepts a single object in place of a list of one."""
-    return BeforeValidator(_wrap_in_list, json_schema_input_type=list[item] | item)
+_OR_SINGLE = BeforeValidator(_wrap_in_list)
+"""Accepts one object in place of a list. The schema omits this, because unions break generators."""
 
 
 class MemoryWrite(RequestModel):
@@ -104,13 +103,13 @@ class TurnRequest(RequestModel):
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
-    ack: Annotated[list[settle.AckItem], _or_single(settle.AckItem)] | None = Field(
+    ack: Annotated[list[settle.AckItem], _OR_SINGLE] | None = Field(
         default=None, description="The events to acknowledge."
     )
-    release: Annotated[list[settle.ReleaseItem], _or_single(settle.ReleaseItem)] | None = Field(
+    release: Annotated[list[settle.ReleaseItem], _OR_SINGLE] | None = Field(
         default=None, description="The events to release."
     )
-    reject: Annotated[list[settle.RejectItem], _or_single(settle.RejectItem)] | None = Field(
+    reject: Annotated[list[settle.RejectItem], _OR_SINGLE] | None = Field(
         default=None, description="The events to move to quarantine."
     )
     memory: Annotated[list[MemoryWrite], Field(max_length=MAX_ITEMS)] | None = Field(
@@ -263,7 +262,7 @@ _PUBLISHED_EXAMPLE = {
             "memory": [_WRITE_EXAMPLE],
             "publish": [_FOLLOW_UP_EXAMPLE],
         },
-        "single ack": {"ack": {"event_id": schemas.EVENT_ID, "claim_generation": 1}},
+        "single ack": {"ack": [{"event_id": schemas.EVENT_ID, "claim_generation": 1}]},
     },
     response_examples={
         "reply and memory write": {

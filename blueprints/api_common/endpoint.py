@@ -125,11 +125,6 @@ class Endpoint:
     handler: Handler = field(init=False)
     body: type[BaseModel] | None = field(init=False)
 
-    @property
-    def requires_body(self) -> bool:
-        """Whether an empty body, which means `{}`, is invalid."""
-        return self.body is not None and _parse_empty(self.body) is None
-
     def __call__(self, function: Function) -> Function:
         """Register the decorated function as the handler, under the blueprint's prefix and `rule`."""
         self.handler = Handler(function, self.status)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import ConfigDict, Field
 
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 
@@ -178,6 +178,9 @@ class ClaimedEvent(Event):
 
 class Problem(ResponseModel):
     """An error in the format of RFC 9457. `type` is the path of a page that explains it."""
+
+    # Errors have further fields, which a generated Go client rejects unless the schema allows them.
+    model_config = ConfigDict(json_schema_extra={"additionalProperties": True})
 
     type: str = Field(description="The error's stable identifier, such as `/problems/stale-claim`.")
     title: str = Field(description="A short summary of the error type.")

@@ -16,6 +16,7 @@ from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante import errors
+from restante.accounts.names import NO_REASON
 from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, list_decisions
 from restante.ids import Prefix, decode_id
@@ -210,7 +211,7 @@ class CreateAssignmentRequest(fields.RequestModel):
 class CancelAssignmentRequest(fields.RequestModel):
     """A request to cancel an assignment."""
 
-    reason: fields.Reason = Field(description="The reason for the cancellation.")
+    reason: fields.Reason = Field(NO_REASON, description="The reason for the cancellation.")
 
 
 @router.post(

@@ -37,7 +37,7 @@ from blueprints.producers.schemas import (
     precheck_types,
 )
 from restante import errors
-from restante.accounts.names import resolve_agent_id
+from restante.accounts.names import NO_REASON, resolve_agent_id
 from restante.ids import Prefix, decode_id, parse_id
 from restante.inbox.events.publication import Publication
 from restante.inbox.publishing import publish
@@ -331,7 +331,7 @@ class ReceiptList(ResponseModel):
 class CancelEventRequest(fields.RequestModel):
     """A request to cancel an event."""
 
-    reason: fields.Reason = Field(description="The reason for the cancellation.")
+    reason: fields.Reason = Field(NO_REASON, description="The reason for the cancellation.")
 
 
 class CancelEventResponse(ResponseModel):

@@ -48,7 +48,8 @@ class CreateRoomRequest(fields.RequestModel):
         description="The room's name."
     )
     members: Annotated[list[fields.AgentAddress], Field(max_length=rooms.MAX_MEMBERS)] = Field(
-        description="The names or IDs of the member agents. Each agent needs a grant in the project."
+        default=[],
+        description="The names or IDs of the member agents. Each agent needs a grant in the project.",
     )
 
 
@@ -222,13 +223,7 @@ Content = Annotated[
     fields.RawValue,
     AfterValidator(_check_content),
     WithJsonSchema(
-        {
-            "anyOf": [
-                {"type": "string", "minLength": 1},
-                {"type": "object", "minProperties": 1},
-            ],
-            "description": "A non-empty string or JSON object, which is stored byte for byte.",
-        }
+        {"description": "A non-empty string or JSON object, which is stored byte for byte."}
     ),
 ]
 
@@ -251,7 +246,7 @@ class RoomPost(responses.ResponseModel):
         description="The ID of the agent or service that wrote the post, or of the "
         "person who wrote it in the console."
     )
-    content: str | dict[str, Any]
+    content: Any = Field(description="A string or a JSON object.")
     created_at: responses.UtcTimestamp
 
 

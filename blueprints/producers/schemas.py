@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, ClassVar, Literal, TypeVar
 
 from pydantic import (
     Field,
@@ -17,7 +17,7 @@ from blueprints.api_common.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.inbox.events.publication import Publication
+from restante.inbox.events.publication import DEFAULT_TYPE, Publication, choose_type
 from restante.inbox.events.titles import MAX_TITLE_LENGTH, TITLE_PATTERN
 from restante.inbox.publishing.provenance import find_server_type, may_have_server_type
 from restante_server.config import Settings
@@ -87,11 +87,13 @@ def _check_size(
 class AgentPublication(fields.RequestModel):
     """An event to publish, without its recipients."""
 
+    default_type: ClassVar[str] = DEFAULT_TYPE
+
     project: fields.OptionalProject = None
     type: Annotated[fields.PrintableText, Field(min_length=1, max_length=128)] | None = Field(
         default=None,
-        description="The event type, such as `build.finished`. Required unless the payload has a "
-        "`type` field.",
+        description="The event type, such as `build.finished`. Defaults to the payload's `type` "
+        "if that is a string, or else to `message` (`request` for a question).",
     )
     title: Title | None = Field(None, description="One line that names the event for people.")
     payload: fields.Payload = Field(
@@ -292,7 +294,7 @@ def build_publications(
             recipients,
             agent_ids,
             project=project,
-            event_type=message.type or _read_payload_type(message.payload, pointer),
+            event_type=message.type or _read_payload_type(message, pointer),
             traceparent=traceparent,
         )
         publication.payload_type_checked = types_checked
@@ -308,12 +310,12 @@ def list_addresses(messages: Sequence[AgentPublication], path_agent_id: str | No
     return {text for text in addresses if text is not None}
 
 
-def _read_payload_type(payload: RawJson, pointer: str) -> str:
-    event_type = payload.value.get("type")
-    if type(event_type) is not str or not 1 <= len(event_type) <= 128:
+def _read_payload_type(message: AgentPublication, pointer: str) -> str:
+    event_type = choose_type(message.payload.value, message.default_type)
+    if not 1 <= len(event_type) <= 128:
         raise ValidationFailed.at(
             f"{pointer}/type",
-            "is required unless the payload has a `type` field with a string of 1 to 128 characters",
+            "is required if the payload's `type` does not have 1 to 128 characters",
         )
     if not has_no_controls(event_type):
         raise ValidationFailed.at(f"{pointer}/payload/type", NO_CONTROLS_MESSAGE)

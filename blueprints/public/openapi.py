@@ -9,6 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -334,6 +335,7 @@ def _build_document(app: Flask) -> dict[str, Any]:
     for path, operations in _load_static_paths().items():
         paths[path].update(operations)
     _adapt_for_generators(paths, schemas["$defs"])
+    shared_responses = _share_error_responses(paths)
     return {
         "openapi": "3.1.0",
         "info": {
@@ -349,6 +351,7 @@ def _build_document(app: Flask) -> dict[str, Any]:
         "webhooks": build_webhooks(),
         "components": {
             "schemas": schemas["$defs"],
+            "responses": shared_responses,
             "headers": COMPONENT_HEADERS,
             "examples": component_examples(),
             "securitySchemes": {
@@ -370,19 +373,35 @@ def _build_document(app: Flask) -> dict[str, Any]:
     }
 
 
+def _share_error_responses(paths: dict[str, Any]) -> dict[str, Any]:
+    """Replace problem responses with references, and return them by the names of their problems."""
+    shared: dict[str, Any] = {}
+    for operations in paths.values():
+        for operation in operations.values():
+            for status, response in operation["responses"].items():
+                if response.get("content", {}).keys() == {problems.MEDIA_TYPE}:
+                    name = ".".join(response["content"][problems.MEDIA_TYPE]["examples"])
+                    if shared.setdefault(name, response) == response:
+                        operation["responses"][status] = {"$ref": f"#/components/responses/{name}"}
+    return shared
+
+
 def _adapt_for_generators(paths: dict[str, Any], schemas: dict[str, Any]) -> None:
-    """Rewrite, in place, the body schemas that client generators misread. Validation is unchanged.
+    """Rewrite, in place, the schemas that client generators misread. Validation is unchanged.
 
     openapi-typescript reads an object without properties as an empty object, and a field with a
     `default` as required. openapi-python-client sends every `default`, even in a PATCH request.
+    OpenAPI Generator gives a number without a `format` only 32 bits, and writes invalid Java for
+    a constant boolean.
     """
     roots = list(schemas.values())
     for operations in paths.values():
         for method, operation in operations.items():
             request_schemas = _content_schemas(operation.get("requestBody", {}))
             roots += request_schemas
-            for response in operation["responses"].values():
-                roots += _content_schemas(response)
+            for parameter in operation.get("parameters", ()):
+                _widen_scalar(parameter["schema"])
+            roots += chain(*map(_content_schemas, operation["responses"].values()))
             if method == "patch":
                 # A field that a PATCH request omits stays unchanged, so it has no real default.
                 for reference in request_schemas:
@@ -394,6 +413,14 @@ def _adapt_for_generators(paths: dict[str, Any], schemas: dict[str, Any]) -> Non
             if schema.get("type") == "object" and not schema.get("properties"):
                 schema.setdefault("additionalProperties", True)
             _move_default_to_description(schema)
+            _widen_scalar(schema)
+
+
+def _widen_scalar(schema: dict[str, Any]) -> None:
+    if name := {"integer": "int64", "number": "double"}.get(schema.get("type", "")):
+        schema["format"] = name
+    if schema.get("type") == "boolean":
+        schema.pop("const", None)
 
 
 def _content_schemas(body: dict[str, Any]) -> list[dict[str, Any]]:
@@ -496,7 +523,8 @@ def _build_operation(
 
     if endpoint.body is not None:
         content = {"application/json": describe(endpoint.body, endpoint.examples)}
-        operation["requestBody"] = {"required": endpoint.requires_body, "content": content}
+        # For an optional body that is not set, generated Go and Java clients would send `null`.
+        operation["requestBody"] = {"required": True, "content": content}
     model = endpoint.handler.response
     operation["responses"] = build_responses(endpoint, describe(model, endpoint.response_examples))
     return operation

@@ -28,6 +28,7 @@ NO_CONTROLS_PATTERN = r"^[^\x00-\x1f\x7f-\x9f]*$"
 
 NO_CONTROLS_MESSAGE = "must not contain control characters (U+0000 to U+001F, U+007F to U+009F)"
 _CONTROLS = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f"
+NO_REASON = "No reason was given."
 REASON_PATTERN = rf"^[^{_CONTROLS}]*[^\s{_CONTROLS}][^{_CONTROLS}]*$"
 """The pattern for a reason: not blank, and no control characters except tabs and line breaks."""
 

@@ -171,7 +171,7 @@ def _create(session: Session, recipient: str, project: str, payload: str, **fiel
     if project not in granted:
         raise errors.ValidationFailed.at("/project", f"must be one of: {', '.join(granted)}")
     event_type = orjson.loads(payload).get("type", DEFAULT_TYPE)
-    checked = message([agent.public_id], project=project, payload={"type": event_type})
+    checked = message([agent.public_id], project=project, type=event_type, payload={})
     event = replace(checked.publication, recipients=(agent.id,), payload=payload.encode())
     return manage.create_schedule(session, creator, current_user.origin, event, **fields).id
 

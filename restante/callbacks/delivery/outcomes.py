@@ -17,7 +17,13 @@ from restante.context import PROGRESS_BYTES
 from restante.egress.client import ParsedResponse
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.json_text import MAX_DEPTH, find_end, iter_members
-from restante.inbox.leasing.schemas import AttemptError, ReportedOutage, ReportedRun
+from restante.inbox.leasing.schemas import (
+    DEFAULT_REJECTION,
+    AttemptError,
+    RejectionReason,
+    ReportedOutage,
+    ReportedRun,
+)
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.validation import StrictModel
 
@@ -41,7 +47,7 @@ class _ReleaseBody(_Body):
 
 
 class _RejectBody(_Body):
-    reason: str = Field(min_length=1, max_length=2000)
+    reason: RejectionReason = DEFAULT_REJECTION
 
 
 class _OutageBody(_Body):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from datetime import datetime, timedelta
 from typing import Any
@@ -16,6 +16,14 @@ from restante.inbox.events.envelope import EventOptions
 from restante.lifecycle import STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.storage.clock import format_timestamp
+
+DEFAULT_TYPE, QUESTION_TYPE = "message", "request"
+
+
+def choose_type(payload: Mapping[str, Any], default: str = DEFAULT_TYPE) -> str:
+    """Return the type of an event that names none: a string in `payload.type`, or the default."""
+    found = payload.get("type")
+    return found if isinstance(found, str) else default
 
 
 # Not frozen: a frozen dataclass sets each field through object.__setattr__, which costs 3 µs per

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, Field
 from pydantic_core import PydanticCustomError
 
+from restante.accounts.names import NO_REASON
 from restante.inbox.events.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
 from restante.validation import JSON_INT, StrictModel
 
@@ -23,15 +24,20 @@ def _check_trace_size(trace: str) -> str:
 Trace = Annotated[str, Field(max_length=MAX_TRACE_BYTES), AfterValidator(_check_trace_size)]
 
 
+RejectionReason = Annotated[str, Field(min_length=1, max_length=2000)]
+DEFAULT_REJECTION = "The handler rejected the event."
+
+
 class AttemptError(StrictModel):
     """The error that caused an attempt to fail."""
 
     code: Annotated[str, Field(min_length=1, max_length=128)] = Field(
-        description="Your code for this kind of error, such as `upstream_down`."
+        default="error", description="Your code for this kind of error, such as `upstream_down`."
     )
     message: Annotated[str, Field(max_length=8000)] = Field(
+        default="",
         description="A description of the error, which the sender can read. The server stores up "
-        "to 2,000 characters: the start, the lines around an exception, and the end."
+        "to 2,000 characters: the start, the lines around an exception, and the end.",
     )
     trace: Trace | None = Field(
         default=None,
@@ -59,8 +65,9 @@ class ReportedOutage(StrictModel):
     """A problem that keeps the agent from handling any event, such as a provider that is down."""
 
     reason: Annotated[str, Field(min_length=1, max_length=500)] = Field(
+        default=NO_REASON,
         description="What the agent is waiting for. The console shows it, and the sender never "
-        "receives it."
+        "receives it.",
     )
 
 

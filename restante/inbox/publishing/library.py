@@ -23,7 +23,7 @@ from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.json_text import check_depth
-from restante.inbox.events.publication import Publication, Published
+from restante.inbox.events.publication import Publication, Published, choose_type
 from restante.inbox.events.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
@@ -144,13 +144,14 @@ def message(
     """Validate a message and return it for `publish`.
 
     The arguments and their limits are those of the HTTP API. `recipients` and `reply_to` take agent
-    names or ids. Datetimes must have a time zone. `type` defaults to `payload["type"]`.
+    names or ids. Datetimes must have a time zone. `type` defaults to `payload["type"]`, or else
+    to `message`.
 
     Raises:
         ValidationFailed: An argument is invalid. The error names it.
         PayloadTooLarge: The serialised payload exceeds `payload_limit_bytes`.
     """
-    event_type = type if type is not None else payload.get("type")
+    event_type = type if type is not None else choose_type(payload)
     keys = {
         "title": title,
         "correlation_id": correlation_id,
@@ -176,8 +177,8 @@ def message(
     for recipient in recipients:
         _check_text("recipients", recipient, MAX_NAME_LENGTH)
     _check_text("reply_to", reply_to, MAX_NAME_LENGTH)
-    _check("type", isinstance(event_type, str), 'must be a string. Pass type="…" to message()')
-    _check_text("type", str(event_type), 128)
+    _check("type", isinstance(event_type, str), "must be a string")
+    _check_text("type", event_type, 128)
     _check("priority", _is_int_between(priority, -100, 100), "must be an integer from -100 to 100")
     _check(
         "max_attempts",
@@ -217,7 +218,7 @@ def message(
     publication = Publication(
         recipients=(),
         project=project or DEFAULT_PROJECT,
-        type=str(event_type),
+        type=event_type,
         payload=text,
         title=title,
         priority=priority,

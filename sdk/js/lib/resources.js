@@ -127,7 +127,7 @@ export const schedules = (core) => ({
 
 export const callbacks = (core) => ({
   async create(url, secret, options) {
-    const body = { mode: "deliver", ...toFields(options), url, secret };
+    const body = { ...toFields(options), url, secret };
     return create(core, `${core.agentPath}/callbacks`, body, "callback_id", joinScopes([body.projects].flat().map(callbackScope)) || null);
   },
   list: async ({ project, ...query } = {}) =>

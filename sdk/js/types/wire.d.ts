@@ -28,7 +28,7 @@ export interface AckResponse {
   /** An RFC 3339 timestamp in UTC, with microseconds. */
   completed_at: string;
   /** Present if cancellation was requested. The event is completed anyway. */
-  cancel_requested?: true | null;
+  cancel_requested?: boolean | null;
 }
 
 /** An event to publish to each of its recipients. */
@@ -356,7 +356,7 @@ export interface DeleteCallbackResponse {
 /** A schedule that no longer exists. */
 export interface DeletedSchedule {
   schedule_id: string;
-  deleted: true;
+  deleted: boolean;
 }
 
 /** An agent that you may publish to. */
@@ -634,7 +634,7 @@ export interface Receipt {
    * Present if the event is quarantined because its last lease expired, and its worker may only be asleep. Keep
    * waiting for the result.
    */
-  resumable?: true | null;
+  resumable?: boolean | null;
   /** The `result` that was sent with the ack, or null. */
   result: any;
   /**
@@ -672,7 +672,10 @@ export interface RecipientPresence {
 export interface RecurringPublication {
   /** The project's slug. The default is the first project that you could use. */
   project?: string | null;
-  /** The event type, such as `build.finished`. Required unless the payload has a `type` field. */
+  /**
+   * The event type, such as `build.finished`. Defaults to the payload's `type` if that is a string, or else to
+   * `message` (`request` for a question).
+   */
   type?: string | null;
   /** One line that names the event for people. */
   title?: string | null;
@@ -731,8 +734,8 @@ export interface RejectItem {
    * value, except for `step` and `skipped`.
    */
   run?: ReportedRun | null;
-  /** Why the event cannot be processed. */
-  reason: string;
+  /** Why the event cannot be processed. Defaults to `"The handler rejected the event."`. */
+  reason?: string;
   /** The ID of the event to reject. */
   eventId: string;
 }
@@ -820,8 +823,11 @@ export interface RenewResponse {
 
 /** A problem that keeps the agent from handling any event, such as a provider that is down. */
 export interface ReportedOutage {
-  /** What the agent is waiting for. The console shows it, and the sender never receives it. */
-  reason: string;
+  /**
+   * What the agent is waiting for. The console shows it, and the sender never receives it. Defaults to `"No reason
+   * was given."`.
+   */
+  reason?: string;
 }
 
 /** What happened while the agent handled an event. Numbers are this attempt's totals so far. */
@@ -870,7 +876,8 @@ export interface RoomPost {
   number: number;
   /** The ID of the agent or service that wrote the post, or of the person who wrote it in the console. */
   author: string;
-  content: string | JsonObject;
+  /** A string or a JSON object. */
+  content: any;
   /** An RFC 3339 timestamp in UTC, with microseconds. */
   created_at: string;
 }
@@ -1009,11 +1016,11 @@ export interface TimelineEntry {
 /** The parts of a turn. `ack`, `release` and `reject` each take a list or a single object. */
 export interface TurnRequest {
   /** The events to acknowledge. */
-  ack?: AckItem[] | AckItem | null;
+  ack?: AckItem[] | null;
   /** The events to release. */
-  release?: ReleaseItem[] | ReleaseItem | null;
+  release?: ReleaseItem[] | null;
   /** The events to move to quarantine. */
-  reject?: RejectItem[] | RejectItem | null;
+  reject?: RejectItem[] | null;
   /** The memory keys to set or delete. Each key may appear only once. */
   memory?: MemoryWrite[] | null;
   /** The events to publish. */

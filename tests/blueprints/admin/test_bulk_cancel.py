@@ -63,7 +63,7 @@ def test_dry_run_counts_the_events_that_match_every_field(
     ]
     for empty in ({}, {"type": None}):
         assert pointers(admin.post(PATH, {"filter": empty, "reason": "x"})) == ["/filter"]
-    assert pointers(admin.post(PATH, {"filter": {"type": "note"}})) == ["/reason"]
+    assert pointers(admin.post(PATH, {"filter": {"type": "note"}, "reason": ""})) == ["/reason"]
 
 
 def test_job_cancels_only_events_that_existed_and_are_still_waiting(

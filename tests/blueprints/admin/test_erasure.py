@@ -318,7 +318,7 @@ def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
     for path in (f"admin/events/{event}/erase", f"admin/agents/{alice.id}/erase"):
         assert others.post(path, WHY).status_code == 403
         assert rival.post(path, WHY).status_code == 404
-        assert pointers(admin.post(path, {})) == ["/reason"]
+        assert pointers(admin.post(path, {"reason": ""})) == ["/reason"]
     assert admin.post(f"admin/events/{unknown_id('evt')}/erase", WHY).status_code == 404
     assert pointers(admin.post(f"admin/agents/{alice.id}/erase", WHY)) == ["agent_id"]
     job = f"admin/jobs/{start_erasure(admin, alice)['job_id']}"

@@ -139,7 +139,6 @@ def test_idempotent_repeat_creates_one_job(
     [
         ({"reason": "r"}, ""),
         ({"filter": {}, "event_ids": ["evt_x"], "reason": "r"}, ""),
-        ({"filter": {}}, "/reason"),
         ({"filter": {}, "reason": ""}, "/reason"),
         ({"filter": {}, "reason": " \u00a0\n"}, "/reason"),
         ({"filter": {}, "reason": "a\x1bb"}, "/reason"),

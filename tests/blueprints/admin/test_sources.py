@@ -36,7 +36,7 @@ NEW_KEY = "a-new-secret-key-that-is-long-enough"
 INVALID_FIELDS: dict[str, list[Any]] = {
     "name": ["", " x", "a\x00", "x" * 191, None, "src_" + "0" * 32],
     "project": ["nowhere", ""],
-    "recipients": [[], ["alice"] * 101, "alice", None],
+    "recipients": [[], ["alice"] * 101, "alice"],
     "secret": ["", "  ", f"{SECRET}\n", SECRET * 20, "whsec_", "whsec_not base64!", 7, None],
     "types": [[], [""], ["a*b"], ["push,star"], ["a\x00"], ["x" * 129], ["x"] * 101, "push", [7]],
     "ordering_key_pointer": ["", "repository/id", "/a~2", "/\x00", "/" + "x" * 500, 7],
@@ -128,6 +128,14 @@ def test_invalid_field_is_422_and_the_secret_is_not_echoed(world: World) -> None
                 assert SECRET not in response.text
                 assert "not base64!" not in response.text
     assert sender.admin.get("admin/sources").json["sources"] == [before]
+
+
+def test_null_recipients_are_valid_only_in_an_update(world: World) -> None:
+    sender = create_sender(world)
+    before = sender.call("GET").json["recipients"]
+    assert sender.update(recipients=None)["recipients"] == before
+    body = build_source(name="new", recipients=None)
+    assert pointers(sender.admin.post("admin/sources", body)) == ["/recipients"]
 
 
 def test_recipients_must_have_the_project(world: World, alice: Caller) -> None:

@@ -278,7 +278,7 @@ def test_only_its_own_question_ends_a_wait(
     ("fields", "pointer"),
     [
         ({"recipients": ["alice", "bob"]}, "/ask/recipients"),
-        ({"payload": {}}, "/ask/type"),
+        ({"payload": {"type": ""}}, "/ask/type"),
         ({"type": "delivery_report"}, "/ask/type"),
         ({"expires_at": "2020-01-01T00:00:00Z"}, "/ask/expires_at"),
         ({"expires_in_seconds": 1e-9}, "/ask/expires_in_seconds"),

@@ -229,7 +229,11 @@ def test_missing_scope_returns_403_before_other_checks(world: World) -> None:
             "/publish/0/recipients",
         ),
         (
-            {"publish": [{"recipients": ["agt_" + "0" * 32], "project": "main", "payload": {}}]},
+            {
+                "publish": [
+                    {"recipients": ["agt_" + "0" * 32], "project": "main", "payload": {"type": ""}}
+                ]
+            },
             "/publish/0/type",
         ),
         (

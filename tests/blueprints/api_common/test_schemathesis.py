@@ -189,7 +189,7 @@ def test_every_stream_error_is_documented(served: SeededWorld) -> None:
     ]
     documented = DOCUMENT["paths"]["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"]
     for response in responses:
-        examples = documented[str(response.status_code)]["content"]["application/problem+json"][
-            "examples"
-        ]
+        name = documented[str(response.status_code)]["$ref"].rpartition("/")[2]
+        content = DOCUMENT["components"]["responses"][name]["content"]
+        examples = content["application/problem+json"]["examples"]
         assert response.json["type"].removeprefix("/problems/") in examples

@@ -111,13 +111,13 @@ def test_all_validation_errors_are_reported_together(alice: Caller) -> None:
         ("evt_x/renew", {"claim_generation": 1, "progress": []}, "/progress"),
         ("evt_x/renew", {"claim_generation": 1, "progress": {"x": "y" * 4096}}, "/progress"),
         ("evt_x/release", {"claim_generation": 1, "delay_seconds": -1}, "/delay_seconds"),
-        ("evt_x/release", {"claim_generation": 1, "error": {"message": ""}}, "/error/code"),
+        ("evt_x/release", {"claim_generation": 1, "error": {"code": ""}}, "/error/code"),
         (
             "evt_x/release",
             {"claim_generation": 1, "error": {"code": "c", "message": "m", "outcome": "maybe"}},
             "/error/outcome",
         ),
-        ("evt_x/reject", {"claim_generation": 1}, "/reason"),
+        ("evt_x/reject", {"claim_generation": 1, "reason": ""}, "/reason"),
     ],
 )
 def test_invalid_inbox_field_returns_422_with_pointer(
@@ -133,8 +133,8 @@ def test_invalid_inbox_field_returns_422_with_pointer(
         ({"priority": "high"}, "/priority"),
         ({"type": ""}, "/type"),
         ({"type": "t" * 129}, "/type"),
-        ({"payload": {}}, "/type"),
-        ({"payload": {"type": 7}}, "/type"),
+        ({"payload": {"type": ""}}, "/type"),
+        ({"payload": {"type": "t" * 129}}, "/type"),
         ({"payload": [1]}, "/payload"),
         ({"payload": "{}"}, "/payload"),
         ({"payload": None}, "/payload"),

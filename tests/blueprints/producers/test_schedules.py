@@ -88,7 +88,7 @@ def test_invalid_request_points_at_its_fields(alice: Caller, bob: Caller, ci: Ca
         (create(alice, {"cron": "0 0 30 2 *"}), ["/cron"]),
         (create(alice, {"name": ""}), ["/name"]),
         (create(alice, {"event": [EVENT]}), ["/event"]),
-        (create(alice, type=None), ["/event/type"]),
+        (create(alice, type=None, payload={"type": ""}), ["/event/type"]),
         (create(alice, type="delivery_report"), ["/event/type"]),
         (create(alice, payload={"type": "restante.x"}), ["/event/payload/type"]),
         (create(alice, recipients=["bob", bob.id]), ["/event/recipients"]),

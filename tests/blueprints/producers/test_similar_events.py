@@ -44,7 +44,7 @@ def test_each_event_takes_its_type_from_its_own_payload(alice: Caller) -> None:
     events = [publication(alice, payload={"type": kind}) for kind in ("a", "b", "c")]
     assert alice.post("events", {"events": events}).status_code == 201
     assert [event["type"] for event in alice.get("A/inbox").json["events"]] == ["a", "b", "c"]
-    events[1]["payload"] = {}
+    events[1]["payload"] = {"type": ""}
     assert pointers(alice.post("events", {"events": [*numbered(alice, 1, 2), *events]})) == [
         "/events/3/type"
     ]

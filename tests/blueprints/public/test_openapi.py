@@ -48,9 +48,14 @@ PUBLIC_PATHS = {rule.replace("<", "{").replace(">", "}") for rule in PUBLIC_RULE
 
 @pytest.fixture(scope="module")
 def document(app: Flask) -> dict[str, Any]:
+    """The document, with each shared response in place of its reference."""
     response = app.test_client().get("/api/v1/openapi.json")
     assert response.content_type == "application/json"
     created: dict[str, Any] = response.json
+    for _, operation in operations(created):
+        for status, item in operation["responses"].items():
+            if name := item.get("$ref", "").rpartition("/")[2]:
+                operation["responses"][status] = created["components"]["responses"][name]
     return created
 
 
@@ -86,7 +91,8 @@ def contents(document: dict[str, Any]) -> Iterator[tuple[str, str, dict[str, Any
 
 
 @pytest.mark.slow
-def test_document_is_valid_openapi_3_1(document: dict[str, Any]) -> None:
+def test_document_is_valid_openapi_3_1(app: Flask) -> None:
+    document = app.test_client().get("/api/v1/openapi.json").json
     assert document["openapi"].startswith("3.1.")
     validate(document)
 
@@ -227,7 +233,49 @@ def test_free_form_objects_allow_any_field(document: dict[str, Any]) -> None:
     assert schemas["AddressedPublication"]["properties"]["payload"]["additionalProperties"] is True
     progress, _ = schemas["RenewRequest"]["properties"]["progress"]["anyOf"]
     assert progress["additionalProperties"] is True
+    assert schemas["Problem"]["additionalProperties"] is True
     assert schemas["EmptyRequest"]["additionalProperties"] is False
+
+
+def walk(node: Any) -> Iterator[dict[str, Any]]:
+    if isinstance(node, dict):
+        yield node
+    if isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            yield from walk(child)
+
+
+def test_no_field_is_a_union(document: dict[str, Any]) -> None:
+    """OpenAPI Generator writes invalid Java for a union that contains a list or a map."""
+    for field in walk([node.get("properties") for node in walk(document)]):
+        choices = [*field.get("anyOf", ()), *field.get("oneOf", ())]
+        assert sum(choice != {"type": "null"} for choice in choices) <= 1, field
+
+
+def test_no_boolean_is_a_constant(document: dict[str, Any]) -> None:
+    """OpenAPI Generator's default Java library turns it into an enum that does not compile."""
+    for schema in walk(document):
+        assert schema.get("type") != "boolean" or not schema.keys() & {"const", "enum"}, schema
+
+
+def test_numbers_are_declared_with_64_bits(document: dict[str, Any]) -> None:
+    """Generated Java and Go clients otherwise use 32 bits, which a cursor or a fence can exceed."""
+    for schema in walk([document["paths"], document["components"]["schemas"]]):
+        if schema.get("type") in ("integer", "number"):
+            assert schema.get("format") in ("int64", "double"), schema
+
+
+def test_optional_lists_may_be_empty_or_null(document: dict[str, Any]) -> None:
+    """A generated Java client sends an empty list for an unset field that cannot be null."""
+    for schema in document["components"]["schemas"].values():
+        for name, field in schema.get("properties", {}).items():
+            assert name in schema.get("required", ()) or not field.get("minItems"), name
+
+
+def test_request_bodies_are_declared_as_required(document: dict[str, Any]) -> None:
+    """Generated Go and Java clients send `null` for an optional body."""
+    for label, operation in operations(document):
+        assert "requestBody" not in operation or operation["requestBody"]["required"], label
 
 
 def test_body_defaults_appear_only_in_descriptions(document: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Generate Python and TypeScript clients with default options, and use them against a server."""
+"""Generate clients in four languages, and use them against a server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.programs import npm
+from tests.support.programs import conda, npm, openapi_generator
 from tests.support.programs.generated_clients import install
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer, Serve
@@ -20,6 +20,7 @@ pytestmark = [
     pytest.mark.version_matrix(reason="repeats the API's flow for each client generator"),
     pytest.mark.timeout(600),
 ]
+JAVA = ("-g", "java", "-p", "openApiNullable=false")  # Debian lacks jackson-databind-nullable.
 
 
 @pytest.fixture
@@ -81,4 +82,49 @@ def test_generated_typescript_client_compiles_and_works(server: LiveServer, tmp_
     options = ("--strict", "--module", "nodenext", "--target", "es2022")
     run(tmp_path, node, modules / ".bin/tsc", *options, "use_client.mts")
     output = run(tmp_path, node, "use_client.mjs", server.url, *server.demo_credentials("agent"))
+    assert output == "completed\n"
+
+
+def generate(folder: Path, *options: str) -> None:
+    """Run OpenAPI Generator, which warns about every OpenAPI 3.1 document."""
+    jar = skip_if_unavailable(openapi_generator.install_generator)
+    command = ("java", "-Dlog.level=error", "-jar", jar, "generate", "-i", "openapi.json")
+    run(folder, *command, *options)
+
+
+def test_generated_go_client_compiles_and_works(server: LiveServer, tmp_path: Path) -> None:
+    go = skip_if_unavailable(lambda: conda.program("go"))
+    libraries = skip_if_unavailable(openapi_generator.install_go_libraries)
+    generate(tmp_path, "-g", "go", "-o", "src/restante")
+    program = (openapi_generator.HERE / "use_client.go", *server.demo_credentials("agent"))
+    path = f"{tmp_path}{os.pathsep}{libraries}"
+    output = run(tmp_path, *go, "run", *program, GO111MODULE="off", CGO_ENABLED="0", GOPATH=path)
+    assert output == "completed\n"
+
+
+def compile_java(folder: Path, *sources: Path) -> str:
+    """Compile sources with the generated classes that they use, and return the class path."""
+    jars = skip_if_unavailable(openapi_generator.install_java_libraries)
+    class_path = os.pathsep.join(map(str, ["classes", *jars]))
+    options = ("-proc:none", "-encoding", "UTF-8", "-sourcepath", "src/main/java", "-d", "classes")
+    run(folder, "javac", "-cp", class_path, *options, *sources)
+    return class_path
+
+
+def test_models_of_the_default_java_library_compile(server: LiveServer, tmp_path: Path) -> None:
+    """The rest of this client needs libraries that Debian lacks, such as gson-fire."""
+    generate(tmp_path, *JAVA)
+    (codec,) = tmp_path.glob("src/main/**/JSON.java")
+    text = codec.read_text().replace("fireBuilder.createGsonBuilder()", "new GsonBuilder()")
+    codec.write_text(re.sub(r"(?i).*gsonfire.*", "", text))
+    compile_java(tmp_path, *tmp_path.glob("src/main/**/model/*.java"))
+
+
+def test_generated_java_client_compiles_and_works(server: LiveServer, tmp_path: Path) -> None:
+    generate(tmp_path, *JAVA, "--library", "native")
+    sources = (*tmp_path.glob("src/main/**/*.java"), openapi_generator.HERE / "UseClient.java")
+    class_path = compile_java(tmp_path, *sources)
+    output = run(
+        tmp_path, "java", "-cp", class_path, "UseClient", *server.demo_credentials("agent")
+    )
     assert output == "completed\n"

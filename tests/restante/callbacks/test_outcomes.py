@@ -42,6 +42,7 @@ class Exchange:
         (422, "release", ERROR, ("refused", "pending", 1)),
         (500, "release", ERROR, ("refused", "pending", 1)),
         (422, "reject", b'{"reason": "Spam."}', ("refused", "quarantined", 1)),
+        (422, "reject", b"{}", ("refused", "quarantined", 1)),
         (503, "outage", b"<html>", ("failed", "pending", 0)),
         (500, "ack", b"{}", ("failed", "pending", 0)),
         (202, "ack", b"{}", ("accepted", "claimed", 1)),

@@ -32,7 +32,7 @@ class Callbacks(Resource[Mode]):
         secret: str,
         *,
         projects: Sequence[str] | None = None,
-        mode: str = "deliver",
+        mode: str | None = None,
         max_in_flight: int | None = None,
         timeout_seconds: int | None = None,
         headers: Mapping[str, str] | None = None,
@@ -48,7 +48,7 @@ class Callbacks(Resource[Mode]):
             secret: The signing secret: ``whsec_`` and 32 random bytes in base64.
             projects: The projects to cover. The default is all in which the agent has the
                 callback scope.
-            mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
+            mode: ``deliver`` (the default) posts the events, and ``notify`` only notifications.
             max_in_flight: The maximum number of deliveries in progress at once.
             timeout_seconds: How long the endpoint may work, from 1 to 600. The default is 60.
             headers: Up to five headers for the endpoint's gateway, such as Authorization.

@@ -251,7 +251,11 @@ def build_publication(
 
 
 def with_default_type(publication: Publication, default: str = DEFAULT_TYPE) -> Publication:
-    """Return the publication with the type `default`, unless it or its payload has a type."""
+    """Return the publication with the type `default`, unless it or its payload has a type.
+
+    The server has the same default. It is sent anyway, because an idempotency key compares the
+    body with that of an earlier request or outbox row.
+    """
     if publication.type is None and publication.payload.get("type") is None:
         return dataclasses.replace(publication, type=default)
     return publication

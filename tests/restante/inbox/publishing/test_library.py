@@ -186,7 +186,7 @@ AGENT = "agt_" + "0" * 32
     ("members", "pointer"),
     [
         ({"project": "a b"}, "/project"),
-        ({"payload": {}}, "/type"),
+        ({"payload": {"type": ""}}, "/type"),
         ({"type": "x" * 129}, "/type"),
         ({"type": "a\x85"}, "/type"),
         ({"supersedes_key": "a\x00"}, "/supersedes_key"),

@@ -15,6 +15,8 @@ from tests.support.programs.pypi import install_environment
 
 HERE = Path(__file__).parent
 _JARS = {
+    "libgoogle-gson-java": ("gson",),
+    "libokio-java": ("okio",),
     "libhttpmime-java": ("httpmime", "httpclient", "httpcore"),
     "libgeronimo-annotation-1.3-spec-java": ("geronimo-annotation-1.3-spec",),
 }
