@@ -99,7 +99,7 @@ def test_403_without_a_project_suggests_only_projects_of_the_token(
     response = world.narrowed(alice, ["agent:main:read"]).post("A/inbox/claim", body)
     assert (response.status_code, response.json["required_scope"]) == (403, "agent:main:claim")
     assert response.json["detail"].startswith(
-        "The token has no claim scope for any project. Request a token with agent:main:claim. "
+        "The token has no claim scope for any project. Ask an administrator to grant agent:main:claim. "
     )
 
 

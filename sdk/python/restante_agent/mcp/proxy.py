@@ -130,8 +130,6 @@ class Proxy:
     async def _forward(self, message: Message) -> bytes:
         text, response = await (self._post if message.tool is None else self._call_tool)(message)
         result = _as_object(response.get("result"))
-        if result.get("isError"):  # A scope may be missing, and be granted before the next call.
-            self._client.forget_tokens()
         self._catalog.save(result)
         self._version = result.get("protocolVersion", self._version)
         if response.get("id") is None:  # The server could not read the id.

@@ -46,18 +46,14 @@ async def open_proxy(
     Raises:
         ConfigurationError: There are no credentials and no login, or the consumer name is in use.
     """
-    # Any tool may be called, so ask for all granted scopes. If they are too many for one token, the
-    # `?` falls back to those of the given projects. A login has its own scopes.
-    scopes = ("granted?", *(f"granted:{project}" for project in options.projects))
-    scope = " ".join(scopes) if connection.has_secret else None
-    client = connection.open_async_client(scope=scope, max_retries=TOOL_RETRY)
+    client = connection.open_async_client(max_retries=TOOL_RETRY)
     directory = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
     # Name the agent, so that a login made later cannot change which one the watchdog uses.
     account = replace(connection, url=client.session.base_url, client_id=client.agent_id)
     with consumer_name(directory, options.consumer) as consumer:
         leases = LeaseKeeper(
             client,
-            Watchdog(account, directory, scope=scope, lease_seconds=options.lease_seconds),
+            Watchdog(account, directory, lease_seconds=options.lease_seconds),
             consumer=consumer,
             lease_seconds=options.lease_seconds,
             idle_seconds=options.idle_seconds,

@@ -51,11 +51,9 @@ main()
 class Watchdog:
     """The proxy's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
 
-    def __init__(
-        self, connection: ConnectionSettings, directory: Path, scope: str | None, lease_seconds: int
-    ) -> None:
+    def __init__(self, connection: ConnectionSettings, directory: Path, lease_seconds: int) -> None:
         self._connection, self._directory = connection, directory
-        self._scope, self._lease_seconds = scope, lease_seconds
+        self._lease_seconds = lease_seconds
         self._pipe: FileIO | None = None
 
     async def ensure_running(self, consumer: str) -> None:
@@ -96,7 +94,7 @@ class Watchdog:
             settings = {
                 f.name: getattr(self._connection, f.name) for f in fields(ConnectionSettings)
             }
-            job = [settings, consumer, self._scope, self._lease_seconds]
+            job = [settings, consumer, self._lease_seconds]
             self._send(json.dumps(job, default=str).encode() + b"\n")
         if hasattr(os, "fork"):
             self._launcher.wait()
@@ -141,11 +139,11 @@ async def _acquire(path: Path) -> FileIO:
 def main() -> None:
     """Wait until stdin ends, then release the consumer's leases unless the proxy has done so."""
     log_to_stderr(logging.WARNING)
-    options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
+    options, consumer, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])
     connection = ConnectionSettings(**options)
-    with connection.open_client(scope=scope, max_retries=0, timeout=5.0) as client:
+    with connection.open_client(max_retries=0, timeout=5.0) as client:
         if DISMISSED in sys.stdin.buffer:
             return
         expires_at = elapsed_seconds() + lease_seconds

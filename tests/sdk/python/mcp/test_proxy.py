@@ -223,7 +223,7 @@ async def test_options_reach_the_tools(world: World, connect: Callable[..., Any]
         assert "error" not in await harness.call("memory_put", key="k", value=1)
 
 
-async def test_too_many_grants_for_one_token_are_narrowed_to_the_projects(
+async def test_agent_with_more_grants_than_a_token_can_list_works(
     world: World, connect: Callable[..., Any]
 ) -> None:
     world.tenant("large", *(f"p{number}" for number in range(30)))
