@@ -41,7 +41,8 @@ SETTLEMENT_ENDPOINTS = frozenset(
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
 )
 """These have a share of their own, because a lease may expire while they wait."""
-URGENT_PATHS = ("/oauth/token", "/sign-in", "/health/ready", "/metrics")
+_TOKEN_PATH = "/oauth/token"
+URGENT_PATHS = (_TOKEN_PATH, "/sign-in", "/health/ready", "/metrics")
 """Anonymous requests to routes that start like this do not wait behind those to other routes."""
 REFUSAL_DELAY_SECONDS = 5.0
 """The delay of the response to a request that got no permit, so that retries stay cheap."""
@@ -182,7 +183,9 @@ def _finish_request(response: Response) -> Response:
         if pause := getattr(request.environ.get("gunicorn.socket"), "pause", None):
             pause(REFUSAL_DELAY_SECONDS)
     elif ticket.owner.tenant == ANONYMOUS:
-        ticket.delay_anonymous_flood()
+        # After a restart, every agent is anonymous until it has its token. That is not a flood.
+        if (request.path, response.status_code) != (_TOKEN_PATH, 200):
+            ticket.delay_anonymous_flood()
     elif isinstance(parts, list) and len(parts) == 1 and len(parts[0]) > LARGE_BYTES:
         response.response = _send_metered(app_state().scheduler, ticket.owner, response.get_data())
     return response

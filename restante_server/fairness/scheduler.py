@@ -64,8 +64,7 @@ ACTIVE_SECONDS = 5.0
 """How long after its last request a tenant counts as active."""
 
 MAX_WAIT_SECONDS = 10.0
-"""The longest wait for memory or for a permit."""
-CONNECTION_WAIT_SECONDS = 1.0
+"""The longest wait for memory, a permit or a connection."""
 YIELD_SECONDS = 0.000_001
 """Any sleep above zero makes gevent look at the other sockets."""
 SLICE_SECONDS, PAUSE_SECONDS = 0.02, 0.001
@@ -291,11 +290,11 @@ class Ticket:
         self.acquire_permit()
         connections = self._scheduler.connections
         # Each queue counts as a member, so a principal can settle while its other requests are stuck.
-        member, seconds = (self.owner.member, self.queue), CONNECTION_WAIT_SECONDS
+        member = self.owner.member, self.queue
         if self._is_postponed:  # These count as one member, however many inboxes they wait for.
-            member, seconds = (None, Queue.NORMAL), MAX_WAIT_SECONDS
+            member = None, Queue.NORMAL
         owner = Owner(self.owner.tenant, member)
-        if not self._scheduler.acquire("connection", connections, owner, seconds):
+        if not self._scheduler.acquire("connection", connections, owner, MAX_WAIT_SECONDS):
             raise Overloaded
         try:
             yield not self._is_postponed

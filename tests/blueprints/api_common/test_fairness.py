@@ -6,6 +6,7 @@ import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import select
@@ -21,6 +22,7 @@ from restante.semaphore import FairSemaphore, Owner
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
 from tests.blueprints.support.sources import build_body, create_sender, post_delivery
+from tests.support.factories import EnrolledTenant
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 from tests.support.world import Caller, World, verbs
 
@@ -30,7 +32,6 @@ def noisy(world: World, monkeypatch: pytest.MonkeyPatch) -> Caller:
     """Return an agent of its own tenant. No request waits, so one that would gets 503."""
     world.tenant("noisy", "main")
     monkeypatch.setattr(scheduler, "MAX_WAIT_SECONDS", 0)
-    monkeypatch.setattr(scheduler, "CONNECTION_WAIT_SECONDS", 0)
     return world.agent("noisy", "agent", verbs("main", "read", "claim", "publish"))
 
 
@@ -50,6 +51,19 @@ def test_tenant_without_a_turn_gets_503_but_can_settle(
     generation = {"claim_generation": event["claim_generation"]}
     assert noisy.post(f"A/inbox/{event['event_id']}/ack", generation).status_code == 200
     assert b'request_queue_timeouts_total{queue="normal"}' in world.state.metrics.render()
+
+
+def test_only_refused_token_requests_count_as_a_flood(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    account = EnrolledTenant(world.state.database, world.tenants["acme"]).agent(*verbs("main"))
+    unseen = Caller(world.client, account.public_id, account.client_secret)
+    monkeypatch.setattr(scheduler.Ticket, "delay_anonymous_flood", delay := Mock())
+    assert (unseen.request_token().status_code, delay.call_count) == (200, 0)
+    stale = replace(unseen, secret="wrong")
+    assert (stale.request_token().status_code, delay.call_count) == (401, 1)
+    unseen.client.options("/oauth/token")
+    assert delay.call_count == 2
 
 
 def test_stuck_tenant_leaves_connections_for_others(

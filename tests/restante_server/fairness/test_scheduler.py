@@ -32,7 +32,6 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> FakeClock:
 def shared(clock: FakeClock, monkeypatch: pytest.MonkeyPatch) -> Scheduler:
     """Return a scheduler in which a request that would wait is refused."""
     monkeypatch.setattr(scheduler, "MAX_WAIT_SECONDS", 0)
-    monkeypatch.setattr(scheduler, "CONNECTION_WAIT_SECONDS", 0)
     return Scheduler(connections=10, max_body_bytes=8 * MIB, on_wait=Mock())
 
 
@@ -95,6 +94,16 @@ def test_connections_are_left_for_settlements_and_other_tenants(shared: Schedule
                 stack.enter_context(Ticket(shared, NOISY).use_connection())
         stack.enter_context(Ticket(shared, NOISY, Queue.URGENT).use_connection())
         stack.enter_context(Ticket(shared, QUIET).use_connection())
+
+
+def test_request_waits_as_long_for_a_connection_as_for_a_permit(
+    shared: Scheduler, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scheduler, "MAX_WAIT_SECONDS", 7)
+    monkeypatch.setattr(shared.connections, "acquire", acquire := Mock(return_value=False))
+    with pytest.raises(Overloaded), Ticket(shared, QUIET).use_connection():
+        pass
+    assert acquire.call_args.kwargs == {"timeout": 7}
 
 
 def test_anonymous_callers_share_a_third_of_the_connections(shared: Scheduler) -> None:
