@@ -19,6 +19,8 @@ from restante_server.client_socket import ClientSocket
 
 STREAMS_PER_FREE_PLACE = 4
 """A tenant leaves one place free for each four that it holds, so the first can take 80%."""
+NOTIFICATION_GAP_SECONDS = 0.02
+"""The time between two notifications to the streams of one agent. See `reserve_turn`."""
 LIFETIME_SECONDS = 3600.0
 MIN_SWEEP_SECONDS = 1.0
 MAX_SWEEP_SECONDS = 60.0
@@ -71,6 +73,7 @@ class Stream(Subscription):
         failed_checks: How many times in a row the authorisation could not be checked.
         ending: The last frame, once the stream has been told to end.
         sweep_at: When the sweep should next check the inbox for claimable events.
+        turn_at: When the stream may send its pending notification, or sent its last one.
     """
 
     def __init__(
@@ -97,6 +100,7 @@ class Stream(Subscription):
         self.ending: FinalFrame | None = None
         self.sweep_interval_seconds = MIN_SWEEP_SECONDS
         self.sweep_at = now + self.sweep_interval_seconds
+        self.turn_at = float("-inf")
         self.connection: ClientSocket | None = None
 
     @property
@@ -155,10 +159,7 @@ class Stream(Subscription):
 
 @dataclass(eq=False, repr=False)
 class OpenStreams:
-    """The open streams of this process, up to `limit`.
-
-    A ninth stream for one recipient replaces the oldest.
-    """
+    """The open streams of this process, up to `limit`."""
 
     hub: Hub
     _: KW_ONLY
@@ -190,8 +191,8 @@ class OpenStreams:
     ) -> Stream | None:
         """Open and subscribe a stream. Return None if `has_room` is false.
 
-        Call `limit_to_token` next. If the agent now has nine streams in this process, the oldest is
-        ended. `registry` enforces the same limit across processes.
+        Call `limit_to_token` next. If the agent now has too many streams in this process, the oldest
+        is ended. `registry` enforces the same limit across processes.
         """
         now = self.clock()
         stream = Stream(
@@ -207,6 +208,19 @@ class OpenStreams:
         self.hub.add(stream)
         self._close_oldest(stream)
         return stream
+
+    def reserve_turn(self, stream: Stream, now: float) -> None:
+        """Schedule a stream's notification after those of the agent's other streams.
+
+        Each notification causes a claim, so taking turns keeps the rate of claims the same for any
+        number of replicas. Turns depend only on the clock, so a replica that does not claim holds
+        back no other. Changes that arrive during the wait merge into one notification.
+        """
+        with self._lock:
+            turns = [each.turn_at for each in self._list_streams(stream.recipient_id)]
+            next_turn = max(turns, default=now) + NOTIFICATION_GAP_SECONDS
+            # Closed streams leave unused turns, which must not add up to more than one round.
+            stream.turn_at = min(max(now, next_turn), now + len(turns) * NOTIFICATION_GAP_SECONDS)
 
     def schedule_heartbeat(self, stream: Stream, checked_at: float) -> None:
         """Schedule a heartbeat early, so that no stream goes unchecked for a whole interval."""
@@ -243,11 +257,11 @@ class OpenStreams:
         if isinstance(subscription, Stream):
             subscription.reset_backoff(self.clock())
 
+    def _list_streams(self, recipient_id: bytes) -> list[Stream]:
+        subscriptions = self.hub.get_subscriptions(recipient_id)
+        return [each for each in subscriptions if isinstance(each, Stream) and each.ending is None]
+
     def _close_oldest(self, new: Stream) -> None:
-        siblings = [
-            subscription
-            for subscription in self.hub.get_subscriptions(new.recipient_id)
-            if isinstance(subscription, Stream) and subscription.ending is None
-        ]
-        for stream in sorted(siblings, key=lambda s: s.opened_at)[:-MAX_STREAMS_PER_AGENT]:
+        streams = sorted(self._list_streams(new.recipient_id), key=lambda s: s.opened_at)
+        for stream in streams[:-MAX_STREAMS_PER_AGENT]:
             stream.end(EndReason.REPLACED)

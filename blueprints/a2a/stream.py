@@ -24,7 +24,6 @@ from restante.a2a.tasks import Task
 from restante.a2a.views import Json, list_updates, read_task, serialize_task
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
-from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante_server.client_socket import ClientSocket
 from restante_server.streams import EndReason, Stream
 
@@ -34,6 +33,7 @@ KEEP_ALIVE_SECONDS = 3.0
 """The longest silence. Python clients use httpx, whose default read timeout is 5 seconds."""
 MAX_FAILED_READS = 3
 RETRY_SECONDS = 1.0
+MIN_CALLER_STREAMS = 8
 CALLER_SHARE = 0.1
 """The part of a process's streams that one caller can hold."""
 
@@ -58,7 +58,7 @@ def check_stream_limits(call: A2ACall) -> None:
     streams, caller_id = call.state.streams, call.request.principal.id
     if not streams.has_room(call.request.principal.tenant_id):
         raise Overloaded(f"{_NO_ROOM} Retry later.")
-    limit = max(MAX_STREAMS_PER_AGENT, int(streams.limit * CALLER_SHARE))
+    limit = max(MIN_CALLER_STREAMS, int(streams.limit * CALLER_SHARE))
     if sum(stream.subscriber.principal_id == caller_id for stream in streams.all()) >= limit:
         raise RateLimited(
             f"You have {limit:,} open streams and blocking sends, which is the limit for one caller. "

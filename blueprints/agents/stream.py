@@ -46,8 +46,6 @@ TICKET_PARAMETER = "ticket"
 
 MEDIA_TYPE = "text/event-stream"
 HEADERS = {"Cache-Control": "no-cache, no-transform", "X-Accel-Buffering": "no"}
-NOTIFICATION_GAP_SECONDS = 0.02
-"""The minimum time between a stream's notifications. Those that arrive sooner are merged."""
 RETRY_MS = (2_000, 10_000)
 
 ACCESS = auth.own_agent(ScopeAction.READ)
@@ -132,7 +130,7 @@ class FrameIterator:
         self._streams = streams
         self._stream: Stream | None = stream
         self._first: bytes | None = first
-        self._notified_at = 0.0
+        self._awaits_turn = False
 
     def __iter__(self) -> Self:
         return self
@@ -154,7 +152,7 @@ class FrameIterator:
                 return final_frame(stream.ending)
             if frame := self._take_due_frames(stream):
                 return frame
-            stream.sleep()
+            stream.sleep(stream.turn_at - time.monotonic() if self._awaits_turn else None)
         return None
 
     def move_to(self, connection: Any) -> None:
@@ -170,11 +168,11 @@ class FrameIterator:
     def _take_due_frames(self, stream: Stream) -> bytes:
         """Return the notification and heartbeat frames that are due, if any."""
         frame = b""
-        if stream.notified:
-            gap = self._notified_at + NOTIFICATION_GAP_SECONDS - time.monotonic()
-            if gap > 0:
-                time.sleep(gap)
-            self._notified_at = time.monotonic()
+        if stream.notified and not self._awaits_turn:
+            self._streams.reserve_turn(stream, time.monotonic())
+            self._awaits_turn = True
+        if self._awaits_turn and stream.turn_at <= time.monotonic():
+            self._awaits_turn = False
             stream.consume()
             frame = notification_frame(stream.head)
         if stream.heartbeat_pending:

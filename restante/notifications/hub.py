@@ -6,6 +6,7 @@ one. This module does not access the database. Its `threading` locks are coopera
 
 from __future__ import annotations
 
+import random
 import threading
 import time
 from collections import OrderedDict
@@ -156,7 +157,9 @@ class Hub:
         """Deliver notifications to this process's subscribers, and return how many woke."""
         woken = 0
         for notification in notifications:
-            for subscription in self.get_subscriptions(notification.recipient_id):
+            subscriptions = list(self.get_subscriptions(notification.recipient_id))
+            random.shuffle(subscriptions)  # Otherwise the oldest replica would get all the work.
+            for subscription in subscriptions:
                 if subscription.deliver(notification):
                     woken += 1
                     if self.on_wake is not None:

@@ -1,7 +1,7 @@
 """Store open streams in the database, so that every process knows which agents are connected.
 
 Each server process is a node. The streams of a node count as closed after 30 seconds without a
-heartbeat from it. A process that finds more than eight streams for an agent deletes the oldest
+heartbeat from it. A process that finds too many streams for an agent deletes the oldest
 rows. The process that owns those streams notices that the rows are gone and closes them.
 """
 
@@ -18,7 +18,8 @@ from restante.models.notifications import Node, OpenStream
 from restante.storage.clock import clock_offset, database_now, utc_now_plus
 from restante.storage.loading import change_rows, insert_many
 
-MAX_STREAMS_PER_AGENT = 8
+MAX_STREAMS_PER_AGENT = 200
+"""One process notifies this many streams of an agent in four seconds."""
 NODE_TIMEOUT = timedelta(seconds=30)
 """A stream counts as open while the process that serves it was seen within this time."""
 NODE_RETENTION = timedelta(seconds=60)
@@ -60,7 +61,7 @@ def write_changes(
 
 
 def delete_excess_streams(session: Session, recipient_ids: Collection[bytes]) -> list[bytes]:
-    """Delete the rows of all but each agent's eight newest streams, and return their ids."""
+    """Delete the rows of each agent's oldest streams beyond the limit, and return their ids."""
     rows = session.execute(_STREAMS_BY_AGENT, {"recipients": sorted(recipient_ids)}).all()
     counts: dict[bytes, int] = {}
     surplus: list[bytes] = []

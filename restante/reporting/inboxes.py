@@ -52,7 +52,7 @@ from restante.models.inbox import (
     ScheduledEvent,
 )
 from restante.models.notifications import Node, OpenStream
-from restante.notifications.registry import NODE_TIMEOUT
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT, NODE_TIMEOUT
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.reporting.stats.depths import InboxDepth, PendingGroup, measure_tenant
@@ -420,10 +420,6 @@ def load_granted_projects(
     }
 
 
-MAX_STREAMS = 50
-"""An agent may open eight streams, but those of dead processes can linger briefly."""
-
-
 @dataclass(frozen=True, slots=True)
 class StreamSummary:
     """An open stream. `node` is an opaque id of the server process that serves it."""
@@ -437,5 +433,5 @@ def list_streams(session: Session, admin: AdminCaller, agent: Client) -> list[St
     """Return the open streams of one of the tenant's agents, oldest first."""
     admin.require(Permission.EVENTS_READ)
     streams = _select_streams(agent.id, database_now(session) - NODE_TIMEOUT)
-    rows = session.execute(streams.order_by(OpenStream.opened_at).limit(MAX_STREAMS))
+    rows = session.execute(streams.order_by(OpenStream.opened_at).limit(MAX_STREAMS_PER_AGENT))
     return [StreamSummary(row.opened_at, row.node_id.hex()[-8:], row.seen_at) for row in rows]

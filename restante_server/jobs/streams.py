@@ -105,7 +105,7 @@ class AgentHeartbeatJob(Job):
 class StreamRegistryJob(Job):
     """A job that records opened and closed streams in the database once per second.
 
-    It also closes streams when an agent has more than eight.
+    It also closes streams when an agent has too many.
     """
 
     def __init__(self, database: Database, streams: OpenStreams) -> None:

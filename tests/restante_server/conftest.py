@@ -24,7 +24,7 @@ ISSUER = "http://127.0.0.1:8000"
 
 @pytest.fixture
 def streams(clock: FakeClock) -> OpenStreams:
-    return OpenStreams(Hub(), limit=100, heartbeat_seconds=30.0, clock=clock)
+    return OpenStreams(Hub(), limit=1_000, heartbeat_seconds=30.0, clock=clock)
 
 
 @pytest.fixture

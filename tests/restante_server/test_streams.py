@@ -36,10 +36,10 @@ def opened(streams: OpenStreams, number: int = 1) -> Stream:
     return stream
 
 
-def test_a_ninth_stream_of_an_agent_closes_its_oldest(
+def test_stream_beyond_the_agents_limit_closes_its_oldest(
     streams: OpenStreams, clock: FakeClock
 ) -> None:
-    mine = []
+    mine, streams.limit = [], 1_000
     for _ in range(MAX_STREAMS_PER_AGENT + 2):
         mine.append(opened(streams))
         clock.now += 1

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import socket
+from functools import partial
+from itertools import islice
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from blueprints.agents.stream import (
-    NOTIFICATION_GAP_SECONDS,
     FrameIterator,
     final_frame,
     notification_frame,
@@ -19,12 +20,21 @@ from blueprints.agents.stream import (
 from restante.notifications.hub import Hub
 from restante.notifications.notify import InboxSignal
 from restante_server.client_socket import ClientSocket
-from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream
+from restante_server.streams import (
+    NOTIFICATION_GAP_SECONDS,
+    EndReason,
+    FinalFrame,
+    OpenStreams,
+    Stream,
+)
 from tests.support.clock import FakeClock
+from tests.support.simulated_time import SimulatedThreads
 from tests.support.world import Caller, World
 
 AGENT_ID, PROJECT_ID = b"m" * 16, b"p" * 16
 SUMMARY = Mock(epoch=b"\xab", head=1045, claimable=lambda: 3)
+Received = list[tuple[float, bytes]]
+"""The frames of one stream, each with its time."""
 
 
 def parse_frame(frame: bytes) -> tuple[str, dict[str, object]]:
@@ -37,7 +47,7 @@ def parse_frame(frame: bytes) -> tuple[str, dict[str, object]]:
 
 @pytest.fixture
 def streams() -> OpenStreams:
-    return OpenStreams(Hub(), limit=5, heartbeat_seconds=30)
+    return OpenStreams(Hub(), limit=500, heartbeat_seconds=30)
 
 
 @pytest.fixture
@@ -45,6 +55,40 @@ def stream(streams: OpenStreams) -> Stream:
     found = streams.open(AGENT_ID, [PROJECT_ID], tenant_id=b"tenant", subscriber=None)
     assert found is not None
     return found
+
+
+class Replicas:
+    """Clients that read their streams on a simulated clock."""
+
+    def __init__(self, streams: OpenStreams) -> None:
+        self._streams, self.threads = streams, SimulatedThreads()
+
+    def connect(
+        self, count: int, agent_id: bytes = AGENT_ID, project_id: bytes = PROJECT_ID
+    ) -> list[Received]:
+        """Open streams, and return the lists that their frames are added to."""
+        everyone: list[Received] = [[] for _ in range(count)]
+        for received in everyone:
+            stream = self._streams.open(agent_id, [project_id], tenant_id=b"t", subscriber=None)
+            self.threads.start("stream", partial(self._read, stream, received))
+        return everyone
+
+    def notify(self, head: int, *, then_seconds: float) -> None:
+        self._streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, head)])
+        self.threads.run(then_seconds)
+
+    def _read(self, stream: Stream, received: Received) -> None:
+        stream._woken.wait = partial(self.threads.wait, stream._woken)
+        frames = islice(FrameIterator(self._streams, stream, b"first"), 1, None)
+        received.extend((self.threads.now, frame) for frame in frames)
+
+
+@pytest.fixture
+def replicas(streams: OpenStreams, monkeypatch: pytest.MonkeyPatch) -> Replicas:
+    made = Replicas(streams)
+    clock = SimpleNamespace(monotonic=lambda: made.threads.now)
+    monkeypatch.setattr("blueprints.agents.stream.time", clock)
+    return made
 
 
 def test_ready_frame_carries_the_initial_state() -> None:
@@ -91,24 +135,68 @@ def test_frames_are_sent_in_order(streams: OpenStreams, stream: Stream) -> None:
 
 
 def test_rapid_notifications_are_coalesced_into_one_frame(
-    streams: OpenStreams, stream: Stream, monkeypatch: pytest.MonkeyPatch
+    streams: OpenStreams, replicas: Replicas
 ) -> None:
-    pauses: list[float] = []
+    (received,) = replicas.connect(1)
+    for head in range(1, 100):
+        replicas.notify(head, then_seconds=0.0001)
+    replicas.threads.run(1)
+    assert received == [
+        (0, notification_frame(1)),
+        (pytest.approx(NOTIFICATION_GAP_SECONDS), notification_frame(99)),
+    ]
+    assert not streams.all()[0].notified
 
-    def ring_meanwhile(seconds: float) -> None:
-        pauses.append(seconds)
-        streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, head) for head in range(3, 100)])
 
-    clock = SimpleNamespace(monotonic=lambda: 100.0, sleep=ring_meanwhile)
-    monkeypatch.setattr("blueprints.agents.stream.time", clock)
-    frames = FrameIterator(streams, stream, b"first")
-    next(frames)
-    streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, 1)])
-    assert next(frames) == notification_frame(1)
-    streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, 2)])
-    assert next(frames) == notification_frame(99)
-    assert pauses == [pytest.approx(NOTIFICATION_GAP_SECONDS)]
-    assert not stream.notified
+def test_fifty_replicas_are_notified_in_turn_within_a_second(replicas: Replicas) -> None:
+    everyone = replicas.connect(50)
+    replicas.notify(1, then_seconds=5)
+    times, frames = zip(*sorted(only for (only,) in everyone), strict=True)
+    assert set(frames) == {notification_frame(1)}
+    assert times == pytest.approx([number / 50 for number in range(50)])
+
+
+@pytest.mark.parametrize("count", [8, 50])
+def test_more_replicas_cause_no_more_notifications(replicas: Replicas, count: int) -> None:
+    everyone = replicas.connect(count)
+    for head in range(1, 31):
+        replicas.notify(head, then_seconds=0.1)
+    assert sum(map(len, everyone)) in (150, 151)
+    replicas.threads.run(1)
+    assert {received[-1][1] for received in everyone} == {notification_frame(30)}
+
+
+def test_frozen_replicas_and_other_projects_and_agents_delay_nobody(
+    streams: OpenStreams, replicas: Replicas
+) -> None:
+    for _ in range(20):  # Nothing reads these streams.
+        streams.open(AGENT_ID, [PROJECT_ID], tenant_id=b"tenant", subscriber=None)
+    elsewhere = replicas.connect(20, project_id=b"q" * 16)
+    replicas.connect(20, agent_id=b"n" * 16)
+    (received,) = replicas.connect(1)
+    streams.hub.publish([InboxSignal(b"n" * 16, PROJECT_ID, 1)])
+    replicas.notify(1, then_seconds=1)
+    assert received == [(0, notification_frame(1))]
+    assert not any(elsewhere)
+
+
+def test_stream_ends_without_waiting_for_its_turn(streams: OpenStreams, replicas: Replicas) -> None:
+    everyone = replicas.connect(50)
+    replicas.notify(1, then_seconds=0.01)
+    for stream in streams.all():
+        stream.end(EndReason.REVOKED)
+    replicas.threads.run(0.001)
+    assert {parse_frame(received[-1][1])[0] for received in everyone} == {"revoked"}
+
+
+def test_turns_of_closed_streams_do_not_pile_up(streams: OpenStreams, replicas: Replicas) -> None:
+    replicas.connect(1)
+    for head in range(50):
+        (received,) = replicas.connect(1)
+        replicas.notify(head, then_seconds=0)
+        streams.all()[0].end(EndReason.REVOKED)
+    replicas.threads.run(0.1)
+    assert [frame for _, frame in received] == [notification_frame(49)]
 
 
 def test_discarded_iterator_closes_its_stream(streams: OpenStreams, stream: Stream) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from tests.support.databases.per_worker import create_migrated
 from tests.support.deployment import Deploy, Deployment
 from tests.support.serving import LiveServer, RestanteProcess, Serve, environment
@@ -150,11 +151,10 @@ def test_stream_sends_heartbeats_and_closes_when_revoked(deploy: Deploy) -> None
     assert deployment.agent.get("A/subscribe").status_code == 401
 
 
-def test_the_ninth_stream_closes_the_oldest(deployment: Deployment) -> None:
-    streams = []
-    for _ in range(9):
-        streams.append(deployment.listen())
-        streams[-1].wait_for("ready")
+def test_stream_beyond_the_limit_closes_the_oldest(deployment: Deployment) -> None:
+    streams = [deployment.listen()]
+    streams[0].wait_for("ready")
+    streams += [deployment.listen() for _ in range(MAX_STREAMS_PER_AGENT)]
     body = streams[0].wait_for("reconnect").data
     assert body["reason"] == "replaced"
     assert streams[0].ended.wait(30)

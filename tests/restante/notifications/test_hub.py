@@ -94,3 +94,13 @@ def test_only_local_notifications_are_forwarded() -> None:
     assert forwarded == []
     hub.publish([InboxSignal(ME, P, 3)])
     assert forwarded == [InboxSignal(ME, P, 3)]
+
+
+def test_every_subscriber_is_sometimes_woken_first() -> None:
+    hub, woken = Hub(), list[object]()
+    hub.on_wake = woken.append
+    subscriptions = {hub.subscribe(b"agent", [b"project"]) for _ in range(3)}
+    for _ in range(100):
+        hub.publish([InboxSignal(b"agent", b"project")])
+        assert all(subscription.consume() for subscription in subscriptions)
+    assert set(woken[::3]) == subscriptions

@@ -40,7 +40,10 @@ def test_openings_and_closings_are_written_together(database: TestDatabase) -> N
     assert rows(database) == {second.stream_id: HERE, third.stream_id: HERE}
 
 
-def test_oldest_streams_beyond_eight_are_evicted_across_nodes(database: TestDatabase) -> None:
+def test_oldest_streams_beyond_the_limit_are_evicted_across_nodes(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(registry, "MAX_STREAMS_PER_AGENT", 8)
     old, young, foreign = streams(3, age=100), streams(7, age=50), streams(9, OTHER)
     write(database, THERE, old, [])
     write(database, HERE, young + foreign[:8], [])

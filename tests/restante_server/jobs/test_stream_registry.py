@@ -48,7 +48,7 @@ def test_rows_follow_streams(
     assert rows(database) == set()
 
 
-def test_a_ninth_stream_closes_the_oldest_of_another_process(
+def test_stream_beyond_the_limit_closes_the_oldest_of_another_process(
     registrar: StreamRegistryJob,
     database: TestDatabase,
     subscribe: Subscribe,
@@ -62,7 +62,7 @@ def test_a_ninth_stream_closes_the_oldest_of_another_process(
     registrar.run_once()
     elsewhere = OpenStreams(Hub(), limit=10, heartbeat_seconds=30, clock=clock)
     other = StreamRegistryJob(database, elsewhere)
-    ninth = elsewhere.open(
+    newest = elsewhere.open(
         inbox.id, mine[0].project_ids, tenant_id=mine[0].tenant_id, subscriber=mine[0].subscriber
     )
     other.run_once()
@@ -71,7 +71,7 @@ def test_a_ninth_stream_closes_the_oldest_of_another_process(
         registrar.run_once()
     assert mine[0].ending is not None
     assert mine[0].ending.reason is EndReason.REPLACED
-    assert all(stream.ending is None for stream in (*mine[1:], ninth))
+    assert all(stream.ending is None for stream in (*mine[1:], newest))
     assert len(rows(database)) == MAX_STREAMS_PER_AGENT
 
 
