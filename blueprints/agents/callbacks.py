@@ -22,6 +22,7 @@ from blueprints.api_common.callback_schemas import (
 )
 from blueprints.api_common.fields import JSON_INT, ListQuery, RequestModel, Slug
 from blueprints.api_common.idempotency import hash_request, reject_idempotency_key
+from blueprints.api_common.long_polling import count_as_waiting
 from blueprints.api_common.parsing import idempotency_key
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.audit.entries import Action
@@ -143,7 +144,7 @@ def check_callback_url(
     "other `projects` need approval again. A new `secret` starts a rotation. Omitted limits and "
     "headers keep their values. If the challenge fails, a callback that has passed before is "
     "unchanged. A registration never ends a suspension or a rejection.\n\n"
-    "After a host has failed 10 challenges of unapproved callbacks within an hour, further ones "
+    "Unapproved callbacks may fail 10 challenges an hour each, and 20 per host. Further ones "
     "return 429.",
     examples={
         "basic": _CREATE_EXAMPLE,
@@ -175,9 +176,10 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
     )
     header_value = idempotency_key(call.http_request)
     key = None if header_value is None else RegistrationKey(header_value, hash_request(call))
-    callback, call.replayed = challenger.register(
-        call.principal, config, secret=body.secret, audit=call.audit, key=key
-    )
+    with count_as_waiting(call):
+        callback, call.replayed = challenger.register(
+            call.principal, config, secret=body.secret, audit=call.audit, key=key
+        )
     return Callback.of(callback)
 
 

@@ -49,7 +49,7 @@ def long_poll(
         has_settled = call.settled is not None and bool(call.settled.results)
         with (
             suppress(TooManyWaiting) if has_settled else nullcontext(),
-            _hold(call),
+            count_as_waiting(call),
             hub.polls.join(_build_poll_key(call)) as equal_polls,
         ):
             while must_wait(response):
@@ -125,7 +125,7 @@ def wait_for_outcome(
         scopes = call.principal.scopes
         if not response.empty:
             return response
-        with _hold(call):
+        with count_as_waiting(call):
             while response.empty:
                 pause = min(deadline - time.monotonic(), heartbeat_seconds)
                 if response.recheck_seconds is not None:
@@ -143,7 +143,8 @@ def wait_for_outcome(
         return response
 
 
-def _hold(call: ApiRequest) -> AbstractContextManager[None]:
+def count_as_waiting(call: ApiRequest) -> AbstractContextManager[None]:
+    """Count the request against its tenant's waiting requests, or raise TooManyWaiting."""
     state = app_state()
     return state.waiting_requests.hold(call.principal.tenant_id, stream_limit=state.streams.limit)
 

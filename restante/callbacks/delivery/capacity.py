@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
-MAX_LEASES = 256
-MAX_DEGRADED_LEASES = 192
-MAX_TENANT_LEASES = 128
-MAX_TENANT_DEGRADED_LEASES = 96
+MAX_LEASES = 512
+MAX_DEGRADED_LEASES = 384
+MAX_TENANT_LEASES = 256
+MAX_TENANT_DEGRADED_LEASES = 192
 """A tenant with this many leases keeps its remaining slots for healthy receivers."""
 
 

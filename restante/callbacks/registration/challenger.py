@@ -48,7 +48,7 @@ UNREACHABLE_SECONDS = 5.5
 """Every network failure is reported after this time, so that timing does not reveal its cause."""
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
-WAIT_SECONDS = 10
+WAIT_SECONDS = 30
 """How long a registration waits for the other challenges of its process, and then of its host."""
 POLLS_PER_SECOND = 4
 _BUSY = "Too many callback challenges and tests are in progress. Retry in a few seconds."
@@ -211,6 +211,7 @@ class Challenger:
                 with self._starts.hold(Owner(tenant_id, b""), timeout=WAIT_SECONDS, message=_BUSY):
                     return self.database.run(work)
             except host_limit.HostBusy:
+                self.egress.before_wait()
                 self.sleep(1 / POLLS_PER_SECOND)
         raise RateLimited(
             "The callback's host is still answering other challenges. Retry in a few seconds.",
@@ -297,6 +298,7 @@ class Challenger:
         self, tenant_id: bytes, member: bytes = b"", *, wait: float = 0
     ) -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
+        self.egress.before_wait()  # Waiting requests must not block those that hold the slots.
         return self._slots.hold(Owner(tenant_id, member), timeout=wait, message=_BUSY)
 
     def pad_failure_time(self, started: float) -> None:

@@ -1,6 +1,7 @@
 """Limit the failed challenges of unapproved callbacks per host, across all tenants and nodes.
 
-A running challenge counts until it passes, so that a burst cannot exceed the limit.
+A running challenge counts until it passes, so that a burst cannot exceed the limit. One
+callback can use only half of it, so that its wrong secret does not block the others on its host.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from restante.models.callbacks import Callback, CallbackChallenge, CallbackHost
 from restante.storage.clock import database_now
 from restante.storage.transaction import retry_on_duplicate
 
-MAX_FAILURES_PER_HOST = 10
+MAX_FAILURES_PER_CALLBACK, MAX_FAILURES_PER_HOST = 10, 20
 HOST_LIMIT_WINDOW = timedelta(hours=1)
 
 
 class HostBusy(Exception):
-    """The host would reach its limit if all of its running challenges failed."""
+    """The callback or its host would reach its limit if all of its running challenges failed."""
 
 
 def count_challenge(session: Session, hook: Callback, challenge: Challenge) -> None:
@@ -42,17 +43,20 @@ def count_challenge(session: Session, hook: Callback, challenge: Challenge) -> N
     sent_at = CallbackChallenge.sent_at
     sent = select(sent_at).where(CallbackChallenge.host_hash == host_hash)
     recent = sent.where(sent_at > now - HOST_LIMIT_WINDOW).order_by(sent_at.desc())
-    times = session.scalars(recent.limit(MAX_FAILURES_PER_HOST)).all()
-    if len(times) >= MAX_FAILURES_PER_HOST:
-        if times[0] > now:
-            raise HostBusy
-        seconds = max(1, round((times[-1] + HOST_LIMIT_WINDOW - now).total_seconds()))
-        raise RateLimited(
-            f"The host {target.host} has failed {MAX_FAILURES_PER_HOST} challenges within an "
-            "hour, which is the limit for unapproved callbacks. Check the endpoint's URL and "
-            f"secret. Retry in {seconds} seconds.",
-            retry_after_seconds=seconds,
-        )
+    own = recent.where(CallbackChallenge.callback_id == hook.id)
+    for subject, query, limit in (
+        ("This callback", own, MAX_FAILURES_PER_CALLBACK),
+        (f"The host {target.host}", recent, MAX_FAILURES_PER_HOST),
+    ):
+        if len(times := session.scalars(query.limit(limit)).all()) >= limit:
+            if times[0] > now:
+                raise HostBusy
+            seconds = max(1, round((times[-1] + HOST_LIMIT_WINDOW - now).total_seconds()))
+            raise RateLimited(
+                f"{subject} has failed {limit} challenges within an hour, which is the limit before "
+                f"approval. Check the endpoint's URL and secret. Retry in {seconds} seconds.",
+                retry_after_seconds=seconds,
+            )
     ids = {"challenge_id": challenge.id, "callback_id": hook.id, "host_hash": host_hash}
     session.execute(insert(CallbackChallenge).values(**ids, sent_at=challenge.ends_at))
     session.execute(update(CallbackHost).where(is_host).values(challenged_at=now))

@@ -131,6 +131,7 @@ def call_out_to(
         policy or state.settings.egress_policy,
         resolver=outside.names,
         connect=outside.receiver,
+        before_wait=state.egress.before_wait,
         clock=outside.clock,
     )
     challenger = Challenger(
