@@ -15,7 +15,6 @@ import orjson
 import uvicorn
 
 from bench.harness.clients import PROJECT, Agent, HTTPConnection, new_key
-from bench.harness.endpoints import TLSEndpoint
 from bench.harness.network import start_relay
 from bench.harness.servers import RestanteServer
 from bench.harness.workers import wait_until
@@ -27,6 +26,7 @@ from restante.accounts.services import create_service
 from restante.permissions.scopes import parse_scopes
 from restante_agent.callbacks import Receiver
 from tests.support.ports import free_port
+from tests.support.tls_endpoint import TLSEndpoint
 
 SECRET = f"whsec_{base64.b64encode(secrets.token_bytes(32)).decode()}"
 CALLBACKS_PATH = "/api/v1/agents/me/callbacks"

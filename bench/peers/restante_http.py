@@ -58,7 +58,7 @@ class RestantePeer(Peer):
     def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
         (agent,) = self.app.create_agents(1)
         with start_relay(self.app.port, folder) as port:
-            run = partial(self._run_remote_worker, agent, f"http://127.0.0.1:{port}", workload)
+            run = partial(self.run_workload, agent, f"http://127.0.0.1:{port}", workload)
             yield self._build_queue(agent)._replace(run_worker=run)
 
     def prepare_backlog(self, count: int) -> WorkerQueue:
@@ -105,9 +105,7 @@ class RestantePeer(Peer):
     def _run_worker(self, agent: Agent, handle: Handler) -> None:
         self._run_agent(agent, self.app.served.url, handle)
 
-    def _run_remote_worker(
-        self, agent: Agent, url: str, workload: Workload, handle: Handler
-    ) -> None:
+    def run_workload(self, agent: Agent, url: str, workload: Workload, handle: Handler) -> None:
         self._run_agent(
             agent, url, partial(workload.run_handler, handle), concurrency=workload.slots
         )

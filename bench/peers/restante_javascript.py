@@ -20,9 +20,7 @@ SCRIPT = Path(__file__).with_suffix(".mjs")
 class JavaScriptPeer(RestantePeer):
     """Replaces the Python worker for slow handlers."""
 
-    def _run_remote_worker(
-        self, agent: Agent, url: str, workload: Workload, handle: Handler
-    ) -> None:
+    def run_workload(self, agent: Agent, url: str, workload: Workload, handle: Handler) -> None:
         options = {**workload._asdict(), "stateDir": str(self.app.folder / agent.id)}
         credentials = {
             "RESTANTE_URL": url,

@@ -14,7 +14,6 @@ from urllib.parse import urlsplit
 
 from bench import report
 from bench.harness.clients import Agent, HTTPClient, generate_payloads
-from bench.harness.endpoints import Respond, TLSEndpoint
 from bench.harness.latency import measure_latency
 from bench.harness.scenario import Context, Outcome, Result
 from bench.harness.servers import RestanteServer
@@ -24,6 +23,7 @@ from bench.peers.base import Peer
 from bench.peers.restante_callback import CallbackPeer, create_receiver
 from bench.peers.restante_http import RestantePeer
 from restante_agent.callbacks.responses import Response
+from tests.support.tls_endpoint import Respond, TLSEndpoint
 
 IDLE_CALLBACKS, CHECKED_CALLBACKS = 500, 25
 HOSTS = 50

@@ -14,7 +14,6 @@ from bench import report
 from bench.harness.clients import PROJECT, generate_payloads
 from bench.harness.comparison import summarize
 from bench.harness.databases import Backend
-from bench.harness.endpoints import TLSEndpoint
 from bench.harness.load import Phase, run_in_process
 from bench.harness.scenario import Context, Outcome, Result
 from bench.harness.servers import RestanteServer
@@ -25,6 +24,7 @@ from restante_agent import Client
 from restante_agent.outbox import enqueue
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.relay import Relay
+from tests.support.tls_endpoint import TLSEndpoint
 
 
 def run(context: Context) -> Outcome:

@@ -11,7 +11,6 @@ from functools import partial
 
 from bench import report
 from bench.harness.comparison import Comparison
-from bench.harness.endpoints import TLSEndpoint
 from bench.harness.scenario import Context, Outcome
 from bench.harness.servers import RestanteServer
 from bench.harness.workers import HandlerLog, start_worker, wait_until
@@ -26,6 +25,7 @@ from bench.peers.base import Peer
 from bench.peers.restante_callback import CallbackPeer
 from bench.peers.restante_http import RestantePeer
 from bench.peers.restante_javascript import JavaScriptPeer
+from tests.support.tls_endpoint import TLSEndpoint
 
 SHAPES = {"10x0.5": (10, 0.5), "10x5": (10, 5.0), "100x2": (100, 2.0)}
 """The number of slots, and the mean duration of a handler in seconds."""

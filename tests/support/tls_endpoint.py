@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,7 +13,6 @@ from threading import Thread
 
 import trustme
 
-from bench.harness.network import LISTEN_BACKLOG
 from restante_agent.callbacks.responses import Response
 from tests.support.ports import free_port
 
@@ -40,15 +40,16 @@ class TLSEndpoint:
             "RESTANTE_EGRESS_CA_FILE": str(authority_file),
         }
 
-    def start_server(self, host: str, port: int, respond: Respond) -> None:
-        """Serve HTTP/1.1 with keep-alive and a thread per connection, until this process exits."""
+    def start_server(self, host: str, port: int, respond: Respond) -> ThreadingTCPServer:
+        """Serve HTTP/1.1 with keep-alive and a thread per connection, in the background."""
         server = _ThreadedServer((host, port), self.certificate, respond)
         Thread(target=server.serve_forever, daemon=True).start()
+        return server
 
 
 class _ThreadedServer(ThreadingTCPServer):
     allow_reuse_address = daemon_threads = True
-    request_queue_size = LISTEN_BACKLOG
+    request_queue_size = socket.SOMAXCONN
 
     def __init__(self, address: tuple[str, int], certificate: Path, respond: Respond) -> None:
         super().__init__(address, _RequestHandler)
