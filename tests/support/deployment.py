@@ -84,8 +84,9 @@ class Deployment:
         """Open an agent's stream. `url` names another host or a proxy."""
         agent = agent or self.agent
         address = (url or self.served.url) + agent.address(f"A/subscribe{query}")
-        self._listeners.append(Listener(address, agent.token, method, tls))
-        return self._listeners[-1]
+        listener = Listener(address, agent.token, method, tls)
+        self._listeners.append(listener)
+        return listener
 
     def close(self) -> None:
         """Close every stream."""
