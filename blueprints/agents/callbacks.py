@@ -144,7 +144,7 @@ def check_callback_url(
     "other `projects` need approval again. A new `secret` starts a rotation. Omitted limits and "
     "headers keep their values. If the challenge fails, a callback that has passed before is "
     "unchanged. A registration never ends a suspension or a rejection.\n\n"
-    "Unapproved callbacks may fail 10 challenges an hour each, and 20 per host. Further ones "
+    "Unapproved callbacks may fail 8 challenges an hour each, and 10 per host. Further ones "
     "return 429.",
     examples={
         "basic": _CREATE_EXAMPLE,

@@ -1,7 +1,7 @@
 """Limit the failed challenges of unapproved callbacks per host, across all tenants and nodes.
 
 A running challenge counts until it passes, so that a burst cannot exceed the limit. One
-callback can use only half of it, so that its wrong secret does not block the others on its host.
+callback cannot use all of it, so that its wrong secret does not block the others on its host.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from restante.models.callbacks import Callback, CallbackChallenge, CallbackHost
 from restante.storage.clock import database_now
 from restante.storage.transaction import retry_on_duplicate
 
-MAX_FAILURES_PER_CALLBACK, MAX_FAILURES_PER_HOST = 10, 20
+MAX_FAILURES_PER_CALLBACK, MAX_FAILURES_PER_HOST = 8, 10
 HOST_LIMIT_WINDOW = timedelta(hours=1)
 
 

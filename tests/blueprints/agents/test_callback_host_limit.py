@@ -26,24 +26,24 @@ def test_approved_callback_is_neither_counted_nor_limited(webhook: CallbackSetup
     webhook.fail_all_with(503)
     assert {webhook.agent.post(path).status_code for _ in range(11)} == {422}
     responses = [register(webhook.agent, url=f"{URL}/2") for _ in range(11)]
-    assert [response.status_code for response in responses] == [422] * 10 + [429]
-    assert "This callback has failed 10 challenges" in responses[-1].json["detail"]
+    assert [response.status_code for response in responses] == [422] * 8 + [429] * 3
+    assert "This callback has failed 8 challenges" in responses[-1].json["detail"]
     webhook.outside.receiver.answering = right()
     assert webhook.agent.post(path).status_code == 200
 
 
 def test_one_failing_callback_does_not_block_its_host(webhook: CallbackSetup) -> None:
     webhook.fail_all_with(401)
-    assert [register(webhook.agent).status_code for _ in range(21)] == [422] * 10 + [429] * 11
+    assert [register(webhook.agent).status_code for _ in range(11)] == [422] * 8 + [429] * 3
     webhook.outside.receiver.answering = right()
     registered(webhook.world.agent("acme", "neighbor", verbs("main", "callback")))
 
 
 def test_new_urls_do_not_escape_the_hosts_limit(webhook: CallbackSetup) -> None:
     webhook.fail_all_with(404)
-    responses = [register(webhook.agent, url=f"{URL}/{number}") for number in range(21)]
-    assert [response.status_code for response in responses] == [422] * 20 + [429]
-    assert "hooks.example.com has failed 20 challenges" in responses[-1].json["detail"]
+    responses = [register(webhook.agent, url=f"{URL}/{number}") for number in range(11)]
+    assert [response.status_code for response in responses] == [422] * 10 + [429]
+    assert "hooks.example.com has failed 10 challenges" in responses[-1].json["detail"]
 
 
 def test_registration_waits_for_its_host_without_a_permit(
@@ -77,7 +77,7 @@ def test_running_challenge_causes_only_a_short_wait(webhook: CallbackSetup) -> N
 
     waits: list[str] = []
     webhook.fail_all_with(404)
-    for number in range(19):
+    for number in range(9):
         register(webhook.agent, url=f"{URL}/failing/{number}")
     webhook.outside.receiver.answering = meanwhile
     registered(webhook.agent)
@@ -90,4 +90,4 @@ def test_passed_challenge_of_a_deleted_callback_does_not_count(webhook: Callback
         return right()(sent)
 
     webhook.outside.receiver.answering = delete
-    assert {register(webhook.agent).status_code for _ in range(21)} == {404}
+    assert {register(webhook.agent).status_code for _ in range(11)} == {404}

@@ -62,12 +62,12 @@ def register_together(hooks: Hooks, agents: list[Principal]) -> list[Any]:
 
 
 @pytest.mark.servers_only
-def test_burst_sends_twenty_challenges_to_a_failing_host(database: TestDatabase) -> None:
+def test_burst_sends_ten_challenges_to_a_failing_host(database: TestDatabase) -> None:
     hooks, tenant = Hooks(database), make_tenant(database)
     answer_with(hooks, 404)
-    outcomes = register_together(hooks, [tenant.agent(verbs=VERBS).agent for _ in range(30)])
-    assert Counter(map(type, outcomes)) == {ChallengeFailed: 20, RateLimited: 10}
-    assert len(hooks.receiver.requests) == 20
+    outcomes = register_together(hooks, [tenant.agent(verbs=VERBS).agent for _ in range(20)])
+    assert Counter(map(type, outcomes)) == {ChallengeFailed: 10, RateLimited: 10}
+    assert len(hooks.receiver.requests) == 10
 
 
 @pytest.mark.servers_only
