@@ -128,7 +128,14 @@ class RestanteServer:
             add_grants(session, each, list(scopes))
             credential, secret = add_client_secret(session, each)
             claims = Claims(
-                each.hex(), kid, each, kind, credential.credential_id, scopes, *lifetime
+                each.hex(),
+                kid,
+                each,
+                kind,
+                credential.credential_id,
+                scopes,
+                *lifetime,
+                follows_grants=True,
             )
             token = sign(claims, issuer=self.served.url, key=key)
             agents.append(Agent(each, token, producer_token, secret))

@@ -78,7 +78,15 @@ class TokenLookup:
     With an `action`, the token's scopes for anything else count as not granted, which saves rows.
     """
 
-    __slots__ = ("_revocation", "_scopes", "_server_key", "claims", "grant_names", "row_keys")
+    __slots__ = (
+        "_revocation",
+        "_scopes",
+        "_server_key",
+        "claims",
+        "grant_names",
+        "grant_pattern",
+        "row_keys",
+    )
 
     def __init__(self, claims: Claims, action: ScopeAction | None = None) -> None:
         self.claims = claims
@@ -88,6 +96,8 @@ class TokenLookup:
             if action is None or (isinstance(scope, ProjectScope) and scope.action is action)
         ]
         self.grant_names = {name for scope in self._scopes for name in _covering_grants(scope)}
+        # A token that follows the grants lists none, so a pattern for LIKE selects them.
+        self.grant_pattern = f"%{action or ''}" if claims.follows_grants else ""
         self._revocation = (RowKind.REVOKED_TOKEN, claims.principal_id, claims.token_id)
         self._server_key = (RowKind.SERVER_KEY, None, claims.kid)
         self.row_keys = frozenset[RowKey](
@@ -195,13 +205,14 @@ def defer_snapshot(
 
 def _bind(tokens: Collection[TokenLookup], offset: timedelta) -> dict[str, Any]:
     claims = [token.claims for token in tokens]
+    patterns = {token.grant_pattern for token in tokens} - {""}
     return {
         "credential_ids": list({each.credential_id for each in claims}),
         "principal_ids": list({each.principal_id for each in claims}),
         "token_ids": [each.token_id for each in claims],
         "kids": list({each.kid for each in claims}),
         "grants": list({name for token in tokens for name in token.grant_names}),
-        "all_grants": int(any(each.follows_grants for each in claims)),
+        "grant_pattern": "%" if len(patterns) > 1 else "".join(patterns),
         "offset": offset // _MICROSECOND,
     }
 
@@ -252,7 +263,7 @@ _TOKEN_ROWS = (
         # RTRIM changes no scope. It stops the optimiser from planning a lookup for every
         # combination of a principal and a scope, which costs more than the scan.
         or_(
-            bindparam("all_grants") == literal_column("1"),
+            func.rtrim(GrantedScope.scope).like(bindparam("grant_pattern")),
             _in(func.rtrim(GrantedScope.scope), "grants"),
         ),
     ),

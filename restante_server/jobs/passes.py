@@ -151,14 +151,19 @@ def rotate_server_keys(job: Job) -> JobResult:
 def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
     """Notify streams again while events are waiting, which also repairs lost notifications."""
     now = streams.clock()
-    due = [(s, sweep_at) for s in streams.all() if (sweep_at := s.sweep_at) <= now and not s.ending]
+    due = [stream for stream in streams.all() if stream.sweep_at <= now and not stream.ending]
     more, due = len(due) > MAX_SWEPT_STREAMS, due[:MAX_SWEPT_STREAMS]
-    pairs = {(s.recipient_id, p) for s, _ in due for p in s.project_ids}
-    inboxes = job.database.run(lambda session: sweep_inboxes(session, pairs)) if pairs else {}
+    for stream in due:
+        stream.back_off(now)  # After the query, this would undo a recheck that came meanwhile.
+    pairs = {(s.recipient_id, p) for s in due for p in s.project_ids}
+    try:
+        inboxes = job.database.run(lambda session: sweep_inboxes(session, pairs)) if pairs else {}
+    except (RestanteError, SQLAlchemyError):
+        for stream in due:
+            stream.request_recheck()
+        raise
     notified = 0
-    for stream, sweep_at in due:
-        if stream.sweep_at == sweep_at:  # Otherwise another sweep was requested during the query.
-            stream.back_off(now)
+    for stream in due:
         notifications = [
             InboxSignal(stream.recipient_id, project_id, inbox.head)
             for project_id in stream.project_ids

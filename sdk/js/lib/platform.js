@@ -5,7 +5,7 @@ export const platform = {
   crypto: globalThis.crypto,
   /** The User-Agent header. A page cannot set it. */
   userAgent: null,
-  /** The default state store, as {open(location), hasKey(location)}. Null selects IndexedDB. */
+  /** The default state store, as {open(location)}. Null selects IndexedDB. */
   stateBackend: null,
   /** Carries the current Delivery through a handler's calls. Browsers have no AsyncLocalStorage. */
   handlerContext: { run: (_delivery, callback) => callback(), getStore: () => undefined },

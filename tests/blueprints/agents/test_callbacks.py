@@ -164,13 +164,13 @@ def test_invalid_callback_fields_are_reported(
     assert len(fake_receiver.receiver.requests) == 1
 
 
-def test_host_gets_twenty_challenges_per_hour_across_tenants(
+def test_host_gets_ten_challenges_per_hour_across_tenants(
     world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "hooked", verbs("main", "callback"))
     fake_receiver.receiver.answering = lambda _: http(b"no")
-    for number in range(20):
+    for number in range(10):
         who = rival if number % 2 else callback_agent
         assert problem(register(who))[1] == "challenge-failed"
     full = register(rival, url="https://HOOKS.example.com:8443/another")
@@ -179,7 +179,7 @@ def test_host_gets_twenty_challenges_per_hour_across_tenants(
     assert len(rival.get("A/callbacks").json["callbacks"]) == 1  # The refusal replaced nothing.
     callback_id = callback_agent.get("A/callbacks").json["callbacks"][0]["callback_id"]
     assert problem(callback_agent.post(f"A/callbacks/{callback_id}/challenge"))[0] == 429
-    assert len(fake_receiver.receiver.requests) == 20
+    assert len(fake_receiver.receiver.requests) == 10
     assert problem(register(rival, url="https://elsewhere.example.com/"))[1] == "challenge-failed"
     world.pass_time(3601)
     callback_agent = world.narrowed(callback_agent, verbs("main", "callback"))

@@ -98,7 +98,9 @@ def test_commit_before_a_table_reset_is_not_missed(
     assert tailing.run_once()["notified"] == 1
 
 
+@pytest.mark.parametrize("cause", ["schedule", "recheck"])
 def test_recheck_requested_during_a_sweep_is_not_lost(
+    cause: str,
     database: TestDatabase,
     streams: OpenStreams,
     subscribe: Subscribe,
@@ -107,6 +109,8 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stream = subscribe(inbox)
+    if cause == "recheck":  # A new grant causes one recheck, and its heartbeat another.
+        stream.request_recheck()
     looked = passes.sweep_inboxes
 
     def interrupted(*given: Any) -> Any:

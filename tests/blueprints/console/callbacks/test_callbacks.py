@@ -200,12 +200,12 @@ def test_challenge_is_resent_outside_a_transaction(webhook: CallbackSetup) -> No
     )
 
 
-def test_challenges_are_rate_limited_per_host(webhook: CallbackSetup) -> None:
+def test_challenges_are_rate_limited_per_callback(webhook: CallbackSetup) -> None:
     callback_id = registered(webhook.agent)
     webhook.respond_with(502)
     for _ in range(11):
         webhook.does(callback_id, "challenge")
-    assert len(webhook.outside.receiver.requests) == 1 + 10
+    assert len(webhook.outside.receiver.requests) == 1 + 8
     assert "Nothing was sent." in webhook.admin.page.text
 
 
