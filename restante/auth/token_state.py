@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from enum import IntEnum
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, func, literal_column, null, or_, select, union_all
@@ -20,7 +21,7 @@ from restante.models.accounts import Client, GrantedScope, Tenant, TenantStatus
 from restante.models.auth import Credential, RevokedToken, ServerKey
 from restante.models.database import DatabaseEpoch
 from restante.models.types import AnySelect, as_stored
-from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scopes
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.statements import CompiledStatement
 
@@ -124,7 +125,7 @@ class TokenLookup:
         """
         if self.claims.follows_grants:
             names = (name for kind, _, name in state.rows if name and kind == RowKind.GRANT)
-            return list(parse_scopes(names))
+            return list(filter(None, map(_parse_grant, names)))
         return [
             scope
             for scope in self._scopes
@@ -133,6 +134,10 @@ class TokenLookup:
 
     def _grant_keys(self, names: Iterable[str]) -> list[RowKey]:
         return [(RowKind.GRANT, self.claims.principal_id, name) for name in names]
+
+
+# Every check of an open stream reads its agent's grants, and most agents have the same ones.
+_parse_grant = lru_cache(maxsize=4096)(parse_scope)
 
 
 def _covering_grants(scope: Scope) -> tuple[str, ...]:

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import lru_cache
 
 SLUG = re.compile(r"[A-Za-z0-9_-]{1,64}")
 DEFAULT_PROJECT = "~"
@@ -83,13 +82,9 @@ def parse_scope(text: str) -> Scope | None:
     return ProjectScope(parts[1], ScopeAction(parts[2]))
 
 
-# Every check of an open stream parses its agent's grants. Only trusted texts enter this cache.
-_parse_stored_scope = lru_cache(maxsize=4096)(parse_scope)
-
-
 def parse_scopes(texts: Iterable[str]) -> frozenset[Scope]:
     """Parse stored or signed scopes. Unknown ones are left out, so they grant nothing."""
-    return frozenset(scope for text in texts if (scope := _parse_stored_scope(text)) is not None)
+    return frozenset(scope for text in texts if (scope := parse_scope(text)) is not None)
 
 
 def covers(grant: Scope, scope: Scope) -> bool:

@@ -14,13 +14,13 @@ def test_endpoint_accepts_a_trailing_slash(client: A2AClient) -> None:
     assert response.json["result"]["tasks"] == []
 
 
-def test_a2a_token_of_an_agent_defaults_to_its_publish_scopes(world: World, bob: Caller) -> None:
+def test_a2a_token_of_an_agent_defaults_to_its_grants(world: World, bob: Caller) -> None:
     with world.app.app_context():
         resource = f"{app_state().settings.public_url}/a2a"
 
     def request_scope(**form: str) -> str:
         return str(bob.request_token(**form).json["scope"])
 
-    assert request_scope(resource=resource) == "agent:main:publish"
+    assert "agent:main:publish" in request_scope(resource=resource)
     assert request_scope(resource=resource, scope="agent:main:read") == "agent:main:read"
-    assert request_scope() == "agent:main:claim agent:main:read"
+    assert request_scope() == request_scope(resource=resource)

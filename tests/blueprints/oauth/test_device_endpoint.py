@@ -107,7 +107,8 @@ def test_device_polls_until_approved_and_gets_tokens(login: Login) -> None:
     let_in = poll(login, begun["device_code"])
     assert let_in.status_code == 200
     assert let_in.json.keys() == {
-        *("access_token", "token_type", "expires_in", "scope", "refresh_token", "agent_name")
+        *("access_token", "token_type", "expires_in", "scope", "refresh_token", "agent_name"),
+        *("signing_key_id", "signing_key"),
     }
     assert let_in.json["scope"] == "agent:main:read"
     assert identify_token(login.world, let_in.json["access_token"])["id"] == login.bob.id

@@ -41,9 +41,8 @@ def test_client_credentials_grant_returns_a_working_token(world: World) -> None:
     }
 
 
-def test_only_a_token_without_a_scope_gains_later_grants(
-    world: World, admin: Caller, ci: Caller
-) -> None:
+def test_only_a_token_without_a_scope_gains_later_grants(world: World, ci: Caller) -> None:
+    admin = world.service("acme", "admin", ["tenant:grants:write"])
     narrowed = world.agent("acme", "bob", ["agent:main:claim"])
     default = narrowed.signed_in()
     assert narrowed.claim() == default.claim() == []
@@ -123,18 +122,19 @@ def test_scope_error_says_whether_the_scope_is_invalid_or_ungranted(
     )
 
 
-def test_agent_without_default_scopes_gets_invalid_scope(world: World) -> None:
-    """A request without `scope` gets the documented defaults or fails."""
+def test_agent_without_grants_gets_invalid_scope(world: World) -> None:
     agent = world.agent("acme", "mute", ["agent:main:publish"])
-    assert agent.request_token().json["error"] == "invalid_scope"
+    assert agent.request_token().json["scope"] == "agent:main:publish"
     world.state.database.run(lambda session: session.execute(delete(GrantedScope)))
     assert agent.request_token().json["error"] == "invalid_scope"
 
 
-def test_token_is_limited_to_fifty_scopes(world: World) -> None:
+def test_only_a_narrowed_token_is_limited_to_fifty_scopes(world: World) -> None:
     world.tenant("shop", *(f"p{number}" for number in range(26)))
     bob = world.agent("shop", "bob", ["agent:*:read", "agent:*:claim"], scopes=["agent:p0:read"])
-    refused = bob.request_token()
+    every = bob.request_token().json["scope"]
+    assert len(every.split()) == 52
+    refused = bob.request_token(every)
     assert refused.json["error"] == "invalid_scope"
     assert "fewer" in refused.json["error_description"]
     fifty = " ".join(f"agent:p{n}:{verb}" for n in range(25) for verb in ("read", "claim"))

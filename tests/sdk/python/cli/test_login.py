@@ -141,7 +141,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
         store = SavedLogin(nginx.url, agent, base=tmp_path / "state")
         tokens = store.read()
         assert tokens
-        store.write(replace(tokens, access_token=""))  # The next command must refresh.
+        store.write(replace(tokens, expires_at=0))  # The next command must refresh.
         assert machine.json("stats")["head"] == 0
         assert machine.json("logout")["revoked"]
 
