@@ -268,7 +268,8 @@ _TOKEN_ROWS = (
         # RTRIM changes no scope. It stops the optimiser from planning a lookup for every
         # combination of a principal and a scope, which costs more than the scan.
         or_(
-            func.rtrim(GrantedScope.scope).like(bindparam("grant_pattern")),
+            # With a bare parameter as the pattern, SQLite prepares the statement again each time.
+            GrantedScope.scope.like(func.rtrim(bindparam("grant_pattern"))),
             _in(func.rtrim(GrantedScope.scope), "grants"),
         ),
     ),

@@ -172,6 +172,8 @@ def test_connect_page_warns_if_the_agent_cannot_claim(world: World, admin: Brows
 
 def test_form_does_not_choose_among_projects(world: World, admin: Browser) -> None:
     admin.get(PATH)
-    assert admin.submit(PATH, name="packer").status_code == 422
+    options = admin.page.one("select", name="project").all("option")
+    (chosen,) = (each.attributes["value"] for each in options if "selected" in each.attributes)
+    assert admin.submit(PATH, name="packer", project=chosen).status_code == 422
     assert "The project is required" in admin.page.text
     assert read_grants(world) is None
