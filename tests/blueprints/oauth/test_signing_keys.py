@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import secrets
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -125,13 +126,15 @@ def test_outside_library_signs_with_the_key(alice: Caller) -> None:
         def resolve_private_key(self, key_id: str) -> bytes:
             return alice.signing_key[1].encode()
 
-    headers = {"Content-Type": "application/json"}
+    digest = base64.b64encode(hashlib.sha256(CLAIM).digest()).decode()
+    headers = {"Content-Type": "application/json", "Content-Digest": f"sha-256=:{digest}:"}
     url = ORIGIN + alice.address("A/inbox/claim")
     request = httpx2.Request("POST", url, headers=headers, content=CLAIM)
     HTTPMessageSigner(signature_algorithm=algorithms.HMAC_SHA256, key_resolver=TokenKey()).sign(
         request,
         key_id=alice.signing_key[0],
         expires=datetime.now(UTC) + timedelta(minutes=4),
+        use_existing_digest=True,
         nonce=secrets.token_hex(16),
         covered_component_ids=("@method", "@authority", "@path", "content-digest"),
     )

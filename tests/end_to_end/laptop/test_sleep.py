@@ -203,7 +203,8 @@ def test_each_request_can_be_lost_before_a_long_sleep(
         return loss
 
     event_id = simulation.publish(max_attempts=1)
-    loss = simulation.network.lose(part, "/api/v1/")
+    simulation.pass_time(NIGHT)  # The saved access token has expired.
+    loss = simulation.network.lose(part, "refresh_token")
     laptop.listen()
     loss.wait()
     for pattern in (
