@@ -41,7 +41,7 @@ export function ask(client, to, payload, { timeout, signal, requirePerson, idemp
     }
     const question = toQuestion({ ...fields, to, payload });
     const { events } = await waiter.send((sender) => sender.publish(question, { idempotencyKey }));
-    // The token of the publish also covers the receipt, even without the read scope.
+    // The token of the publish also covers the receipt, which saves a token request.
     return waiter.follow({ event_id: events[0].event_id }, fields.project ?? DEFAULT_PROJECT);
   });
 }

@@ -157,7 +157,7 @@ async function readPage(core, query, etag) {
   return response.status === 304 ? null : { ...parseBody(response), etag: response.headers.get("etag") };
 }
 
-/** Return the token scope that a turn needs, or null if the default scope is enough. */
+/** Return the token scope that a turn needs, or null for the default token if it only settles. */
 function turnScope({ memory = [], publish = [], ack, release, reject }, projects) {
   if (!memory.length && !publish.length) return null;
   projects ??= ack || release || reject ? [DEFAULT_PROJECT] : [];

@@ -50,7 +50,7 @@ export interface ClientOptions {
   caFile?: string;
   /** Replaces the transport, including its proxy handling. */
   fetch?: typeof fetch;
-  /** A fixed, space-separated token scope. Default: the scope that each request needs. */
+  /** A fixed, space-separated token scope. Default: the client's grants, or those that a request names. */
   scope?: string;
   /** The agent whose inbox to use. Default: `clientId`, if it is an agent's ID. */
   agentId?: string;
@@ -145,7 +145,7 @@ interface WriteOptions {
 type SettleResult = wire.SettleResult & { error: import("./errors.js").ApiError | null };
 /** `idempotencyKey` has at most 128 characters. Default: a random key, which covers the retries of one call. */
 type Idempotent = { idempotencyKey?: string };
-/** The project of an event, assignment or room. Only an agent without the read scope needs it. */
+/** Limits the token to the project of the event, assignment or room. */
 type InProject = { project?: string };
 interface LongPollOptions extends InProject {
   /** Wait up to this long (at most 30) for the event or assignment to end. */
@@ -345,7 +345,7 @@ export class Client {
     delete(scheduleId: string, options?: InProject): Promise<wire.DeletedSchedule>;
   };
 
-  /** The URLs to which the server posts this agent's events. Pass `project` if the callback scope is not in the default project. */
+  /** The URLs to which the server posts this agent's events. `project` limits the token to that project. */
   readonly callbacks: {
     /** Register a running HTTPS endpoint, with its `whsec_` secret. It gets events once an admin approves it. */
     create(url: string, secret: string, options?: Idempotent & {

@@ -233,7 +233,7 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
         http_client: An `httpx2.Client` that replaces the client's own connections, `proxy` and
             `ca_file`. Its timeout, authentication and redirects are not used. You close it, and
             must not share it between processes.
-        scope: Space-separated scopes for every token. By default, each call gets what it needs.
+        scope: Space-separated scopes for every token. The default is the client's grants.
         agent_id: The inbox to use. It defaults to `client_id` for an agent.
         sign: Whether an agent signs its write requests (RFC 9421). By default, it does if
             `base_url` is the server's public URL.

@@ -108,7 +108,7 @@ def ask(
     question = to_question({"to": to, "payload": payload, "project": project, **given})
     published = yield from waiter.send(calls.publish(question, idempotency_key=key))
     event = published.events[0]
-    # The token of the publish also covers the receipt, even without the read scope.
+    # The token of the publish also covers the receipt, which saves a token request.
     project = project or DEFAULT_PROJECT
     return (yield from waiter.follow(Receipt(event_id=event.event_id, status="pending"), project))
 

@@ -142,7 +142,7 @@ class Agents(Resource[Mode]):
 def get_turn_scope(
     memory: Sequence[MemoryWrite], publish: Sequence[Publication], projects: Sequence[str]
 ) -> str | None:
-    """Return the scopes for all parts of a turn, or None if the default token is enough."""
+    """Return the scopes for all parts of a turn, or None if it only settles."""
     if not memory and not publish:
         return None
     scopes = {get_scope(project, "claim") for project in projects}
