@@ -17,7 +17,7 @@ export type Received = { kind: "message"; id: string; body: JsonObject } | { kin
 /** The options of a Verifier. */
 export interface VerifierOptions {
   /** The callback's secrets, newest first. Pass both during a rotation. Default: RESTANTE_CALLBACK_SECRET. */
-  secrets?: string[];
+  secrets?: (string | undefined)[];
   /** The server's key set (/oauth/jwks.json) or a function that fetches it, to also verify the RFC 9421 signature. */
   jwks?: Jwks | (() => Jwks | Promise<Jwks>) | null;
 }
@@ -34,10 +34,10 @@ export interface ReceiverOptions extends VerifierOptions, Pick<AgentOptions, "se
 export class Receiver {
   /**
    * @param handler It can run for several events at once. Its signal is aborted at the callback's timeout.
-   * @throws {ConfigurationError} If there is no secret, or an argument is of the wrong kind.
+   * @throws {ConfigurationError} If an argument is of the wrong kind. While the secret is missing, requests get 503.
    */
   constructor(handler: Handler, options?: ReceiverOptions);
-  /** Handle a request of `node:http` or Express. Add the route before `express.json()`, which consumes the body. */
+  /** Handle a request of `node:http` or a framework on top of it. The body must be unread, or kept in `rawBody`. */
   readonly handleNode: (
     request: AsyncIterable<Uint8Array> & { method?: string; url?: string; headers: object },
     response: { writeHead(status: number, headers: Record<string, string>): unknown; end(body?: string): unknown },
@@ -48,12 +48,12 @@ export class Receiver {
 
 /** Only verifies requests. Use it for the mode "notify", or to respond with 202 and settle the event later. */
 export class Verifier {
-  /** @throws {ConfigurationError} If a secret is missing or malformed. */
   constructor(options?: VerifierOptions);
   /**
    * Verify a request. Each signed delivery is accepted once.
    * @param url The full URL that the server requested, including the query.
    * @param body The raw bytes of the request body.
+   * @throws {ConfigurationError} If a secret is missing or malformed.
    * @throws {VerificationError} If verification fails. Errors from the `jwks` function also propagate; respond to those with
    *   5xx.
    */

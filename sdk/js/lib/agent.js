@@ -59,7 +59,7 @@ export class Agent {
     const options = { ...this.#options, untilEmpty, giveUpSeconds: untilEmpty ? giveUpSeconds : null };
     this.#worker = new Worker(this.client, this.handler, options, escapeLog(options.log));
     if (this.#stoppedBeforeRun) this.#worker.stop();
-    const removeSignalHandlers = handleSignals ? platform.onStopSignal(() => this.stop()) : null;
+    const removeSignalHandlers = handleSignals ? platform.onStopSignal(() => this.#worker.stop("signal")) : null;
     try {
       return await this.#worker.run();
     } finally {
@@ -107,6 +107,7 @@ export class Worker {
   /** Set when shutdown is complete. The background loops then exit. */
   closed = false;
   #stoppedAt = null;
+  #stopSources = new Set();
   #fatalError = null;
   #denials = new Map();
   /** Aborted by notify(). It exists only while a loop waits. */
@@ -136,7 +137,15 @@ export class Worker {
   }
 
   async run() {
-    this.state = await this.client.core.state();
+    const { core } = this.client;
+    core.requireCredentials();
+    await core.store.use(this.log, (state) => this.#runAsConsumer(state));
+    if (this.#fatalError !== null) throw this.#fatalError;
+    return { ...this.#summary };
+  }
+
+  async #runAsConsumer(state) {
+    this.state = state;
     const { name, free } = await this.state.consumer(this.options.consumer);
     this.consumer = name;
     try {
@@ -145,8 +154,6 @@ export class Worker {
     } finally {
       await free();
     }
-    if (this.#fatalError !== null) throw this.#fatalError;
-    return { ...this.#summary };
   }
 
   async #runLoops() {
@@ -303,6 +310,7 @@ export class Worker {
     this.#logEvent(`Claimed event_id=${event.event_id} generation=${event.claim_generation}`);
     delivery.skipped = finished !== null;
     const outcome = finished === null ? await this.#callHandler(delivery) : new Ack(finished.result);
+    if (this.closed) return; // The handler has outlived the shutdown, which has released its lease.
     const isInOutage = this.#updateOutage(delivery, start, leaseOutcome(outcome));
     // Record the result first, so that a lost ack does not run the handler twice. A turn is not recorded: it is atomic,
     // so if its event is delivered again, none of the turn has happened.
@@ -376,10 +384,9 @@ export class Worker {
   /** Wait for the handlers, then abort those that still run, then release whatever is still leased. */
   async #drain() {
     if (this.#stoppedAt === null) this.stop();
-    const drainSeconds = this.#fatalError === null ? this.options.drainSeconds : 0;
     const isIdle = () => this.leases.size === 0;
-    // The deadline is read again after every change, because a second stop() moves it.
-    const remaining = () => this.#stoppedAt + drainSeconds - this.clock.now();
+    // The deadline is read again after every change, because fail() and a second stop() move it.
+    const remaining = () => this.#stoppedAt + this.options.drainSeconds - this.clock.now();
     while (!isIdle() && remaining() > 0) await this.waitForChange(remaining());
     this.leases.stopAll("shutdown");
     this.settler.isGivingUp = true;
@@ -405,9 +412,13 @@ export class Worker {
     }
   }
 
-  /** Stop claiming. A second call also ends the wait for running handlers. */
-  stop() {
-    this.#stoppedAt = this.#stoppedAt === null ? this.clock.now() : -Infinity;
+  /**
+   * Stop claiming. A second request from the same source also ends the wait for running handlers. The sources count
+   * separately, because the application's own signal handler may call Agent.stop() too.
+   */
+  stop(source = "application") {
+    this.#stoppedAt = this.#stopSources.has(source) ? -Infinity : (this.#stoppedAt ?? this.clock.now());
+    this.#stopSources.add(source);
     this.notify();
   }
 
@@ -415,7 +426,8 @@ export class Worker {
   fail(error) {
     if (this.#fatalError === null) this.log.error(`Stopping because of an error: ${error.message}`);
     this.#fatalError ??= error;
-    this.stop();
+    this.#stoppedAt = -Infinity;
+    this.notify();
   }
 
   close() {

@@ -4,9 +4,10 @@ import { checkOverrides, ClientCore } from "./core.js";
 import { isObject, randomId } from "./encoding.js";
 import { ConfigurationError, StaleClaim } from "./errors.js";
 import { parseBody } from "./http.js";
+import { readLeaseArguments, toBatchFields, toProgress } from "./lease_arguments.js";
 import { toFields } from "./options.js";
 import { addEventFields, toMessage, toRelease } from "./publication.js";
-import { isReplayed, joinScopes, parseResults, publishScope, segment, withCause, withQuestions } from "./requests.js";
+import { asList, isReplayed, joinScopes, parseResults, publishScope, segment, withCause, withQuestions } from "./requests.js";
 import * as resources from "./resources.js";
 import { NotificationStream } from "./stream.js";
 
@@ -29,8 +30,8 @@ export class Client {
     this.core.tokens.clear();
   }
 
-  close() {
-    return this.core.store.close();
+  async close() {
+    this.forgetTokens();
   }
 
   async publish(first, second, third) {
@@ -69,40 +70,45 @@ export class Client {
   }
 
   async claim(options) {
-    const body = { limit: 10, claim_id: randomId(), ...toFields(options) };
+    const body = { limit: 10, claim_id: randomId(), ...toBatchFields(options) };
     const path = `${this.core.agentPath}/inbox/claim`;
     const response = await this.core.request("POST", path, { ...withQuestions(body), expects: "events" });
     const claim = parseBody(response);
     if (claim.results) claim.results = parseResults(claim.results);
     // A long poll claims just before it responds. The end of the wait bounds that instant, because the response may be
     // read much later, after a suspend.
-    return { ...claim, sent_at: Math.min(response.receivedAt, response.sentAt + (body.wait_seconds ?? 0)) };
+    claim.sent_at = Math.min(response.receivedAt, response.sentAt + (body.wait_seconds ?? 0));
+    return asList(claim, "events");
   }
 
-  async renew(eventId, generation, options) {
-    const response = await sendLease(this.core, "renew", eventId, generation, options, { expects: "lease_remaining_ms" });
+  async renew(...args) {
+    const fields = readLeaseArguments("renew", args);
+    fields.progress = toProgress(fields.progress);
+    const response = await sendLease(this.core, "renew", fields, { expects: "lease_remaining_ms" });
     return { ...parseBody(response), sent_at: response.sentAt };
   }
 
-  async ack(eventId, generation, options) {
-    return parseBody(await sendLease(this.core, "ack", eventId, generation, options, { expects: "event_id", probeOn413: true }));
+  async ack(...args) {
+    const fields = readLeaseArguments("ack", args);
+    return parseBody(await sendLease(this.core, "ack", fields, { expects: "event_id", probeOn413: true }));
   }
 
-  async release(eventId, generation, options) {
-    const fields = toRelease(toFields(options));
-    const sent = sendLease(this.core, "release", eventId, generation, fields);
-    return sent.then(parseBody, recoverLostResponse(eventId, "released", "pending"));
+  async release(...args) {
+    const fields = toRelease(readLeaseArguments("release", args));
+    const sent = sendLease(this.core, "release", fields);
+    return sent.then(parseBody, recoverLostResponse(fields.event_id, "released", "pending"));
   }
 
-  async reject(eventId, generation, options) {
-    const sent = sendLease(this.core, "reject", eventId, generation, options);
-    return sent.then(parseBody, recoverLostResponse(eventId, "quarantined", "quarantined"));
+  async reject(...args) {
+    const fields = readLeaseArguments("reject", args);
+    const sent = sendLease(this.core, "reject", fields);
+    return sent.then(parseBody, recoverLostResponse(fields.event_id, "quarantined", "quarantined"));
   }
 }
 
-function sendLease(core, operation, eventId, generation, fields, options) {
+function sendLease(core, operation, { event_id: eventId, ...body }, options = {}) {
   const path = `${core.agentPath}/inbox/${segment(eventId, "event_id")}/${operation}`;
-  return core.request("POST", path, { body: { claim_generation: generation, ...toFields(fields) }, expects: "status", ...options });
+  return core.request("POST", path, { body, expects: "status", ...options });
 }
 
 /**
@@ -127,5 +133,6 @@ async function sendPublish(core, content, idempotencyKey) {
     scope: joinScopes(publications.map(({ project }) => publishScope(project))),
     expects: "events",
   });
-  return addEventFields({ ...parseBody(response), replayed: isReplayed(response), idempotency_key: key });
+  const result = { ...parseBody(response), replayed: isReplayed(response), idempotency_key: key };
+  return asList(addEventFields(result), "events");
 }

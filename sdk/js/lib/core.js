@@ -16,7 +16,7 @@ import { stringifyJson } from "./json.js";
 import { checkNames, checkRange, omitUndefined, toFields } from "./options.js";
 import { platform } from "./platform.js";
 import { RequestSigner } from "./signing.js";
-import { LazyState } from "./state.js";
+import { SharedState } from "./state.js";
 import { DEFAULT_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
 const OPTIONS = `baseUrl clientId clientSecret token timeout maxRetries scope agentId sign state stateDir traceparent
@@ -75,7 +75,7 @@ export class ClientCore {
       fetch: baseUrl && createFetch(baseUrl, options),
       tokens: new TokenCache(),
       signer: new RequestSigner(options.sign ?? null),
-      store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
+      store: new SharedState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
       server: { version: null },
     });
   }
@@ -84,7 +84,7 @@ export class ClientCore {
     return new ClientCore({ ...this, ...overrides });
   }
 
-  /** Throw if the client has no credentials. Its constructor does not, so that a test can import a handler's module. */
+  /** Throw if the client has no credentials. Its constructor does not, so that a build or a test needs none. */
   requireCredentials() {
     if (this.missingSettings.length) throw missingSettingsError(this.missingSettings);
   }
@@ -100,15 +100,15 @@ export class ClientCore {
     return this.delivery?.event.event_id ?? (platform.environment().RESTANTE_EVENT_ID || null);
   }
 
+  /** The project of the event that is being handled, or null. `restante-agent listen --exec` sets the variables. */
+  get eventProject() {
+    const { RESTANTE_EVENT_ID: eventId, RESTANTE_PROJECT: project } = platform.environment();
+    return this.delivery?.event.project ?? ((eventId && project) || null);
+  }
+
   /** Whether a request gets a token for its own scopes. A service's token has all its scopes. */
   get requestsScopes() {
     return this.isAgent && this.credentials.scope === null;
-  }
-
-  /** Return the agent's state store, opening it on first use. */
-  state() {
-    this.requireCredentials();
-    return this.store.open();
   }
 
   get agentPath() {
@@ -290,8 +290,7 @@ function readConnection(options) {
   const required = options.token ? ["baseUrl"] : Object.keys(VARIABLES);
   for (const name of required) settings[name] ??= platform.environment()[VARIABLES[name]];
   const missingSettings = required.filter((name) => !settings[name]);
-  const { baseUrl, clientId, clientSecret, token } = settings;
-  if (missingSettings.length && (token || clientSecret)) throw missingSettingsError(missingSettings);
+  const { baseUrl, clientId, clientSecret } = settings;
   return { baseUrl: baseUrl ? parseBaseUrl(baseUrl) : null, clientId, clientSecret, missingSettings };
 }
 

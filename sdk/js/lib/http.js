@@ -134,10 +134,10 @@ export async function withTimeout(clock, seconds, controller, operation) {
   }
 }
 
-/** Convert an error from fetch() or from reading a body to Unreachable. */
+/** Convert an error from fetch() or from reading a body to Unreachable, unless it is one of the SDK's own. */
 export function toNetworkError(error, signal) {
   if (signal.aborted && signal.reason instanceof errors.Unreachable) return signal.reason;
-  if (error instanceof errors.Unreachable) return error;
+  if (error instanceof errors.RestanteError) return error;
   const code = error?.cause?.code ?? error?.code;
   const text = error?.message ?? "";
   const cause = [text, text.includes(code) ? null : code].filter(Boolean).join(": ") || "unknown error";

@@ -2,6 +2,7 @@
 import { isObject, jsonSize, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { isTraceparent } from "./http.js";
+import { toProgress } from "./lease_arguments.js";
 import { checkNames } from "./options.js";
 import { uniform } from "./timing.js";
 
@@ -137,10 +138,10 @@ export class Delivery {
 
   /** Store progress, to be sent with the next renewal or before the event is settled. */
   report(progress) {
-    const value = toJsonValue(progress, "progress");
+    const value = toJsonValue(toProgress(progress), "progress");
     if (!isObject(value)) {
       throw new TypeError(
-        `progress must be a JSON object, not ${Array.isArray(value) ? "an array" : typeof progress}.`,
+        `progress must be a text or a JSON object, not ${Array.isArray(value) ? "an array" : typeof progress}.`,
       );
     }
     const size = jsonSize(value);

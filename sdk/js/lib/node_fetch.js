@@ -27,31 +27,50 @@ const UNFIT_CERTIFICATE = /ALTNAME_INVALID|CERT_HAS_EXPIRED|CERT_NOT_YET_VALID/;
 const PROXY_REMEDY = "Check the proxy and the server's URL, or add the server to NO_PROXY.";
 
 /**
- * Return the fetch function for the server at `origin`.
+ * The connection pools of this process, by their network settings. Clients share them, so that a client that is never
+ * closed leaves no socket behind. An idle socket does not keep the process alive.
+ */
+const pools = new Map();
+
+/**
+ * Return the fetch function for the server at `origin`. It reads CA files when it is first called.
  *
- * @param {string} [options.proxy] A proxy's URL, or "" to connect directly. Default: the environment's proxy.
- * @param {string} [options.caFile] A PEM file of additional CA certificates.
- * @throws {ConfigurationError} If an option, or a variable that applies to this server, cannot be used.
+ * The `proxy` option is a proxy's URL, or "" to connect directly. Its default is the environment's proxy.
+ *
+ * @throws {ConfigurationError} If the proxy's URL is invalid.
  */
 export function createFetch(origin, { proxy: proxyOption = null, caFile } = {}) {
   const url = new URL(origin);
   const chosenProxy = proxyOption ? parseProxy(proxyOption, "the proxy option") : null;
-  const ownCertificates = caFile ? readCertificates(caFile, "The CA file") : [];
-  if (url.protocol === "http:") return fetchThrough(http, new http.Agent(POOL_OPTIONS));
+  if (url.protocol === "http:") return sharePool("http", () => fetchThrough(http, new http.Agent(POOL_OPTIONS)));
 
-  const certificates = [...ownCertificates, ...readEnvironmentCertificates()];
   const isRemote = !isLoopback(url.hostname);
   const proxy = isRemote ? (proxyOption === null ? findProxy(url) : chosenProxy) : null;
+  const prefersGlobal = isRemote && !proxy && !caFile && proxyOption === null;
+  const target = proxy ? `${origin} through the proxy ${proxy.url.origin} from ${proxy.source}` : origin;
+  let send;
+  return async (requestUrl, init) => {
+    send ??= shareTlsPool(proxy, caFile, prefersGlobal);
+    return send(requestUrl, init).catch((error) => {
+      throw explainFailure(error, target);
+    });
+  };
+}
+
+/** Return the fetch function for these settings. Throws ConfigurationError if a CA file cannot be used. */
+function shareTlsPool(proxy, caFile, prefersGlobal) {
+  const certificates = [...(caFile ? readCertificates(caFile, "The CA file") : []), ...readEnvironmentCertificates()];
   const openPool = () => {
     const options = { ...POOL_OPTIONS, secureContext: createTlsContext(certificates) };
     return fetchThrough(https, proxy ? new TunnelAgent(proxy, options) : new https.Agent(options));
   };
-  const target = proxy ? `${origin} through the proxy ${proxy.url.origin} from ${proxy.source}` : origin;
-  const send = isRemote && !proxy && !caFile && proxyOption === null ? preferGlobalFetch(openPool) : openPool();
-  return (...args) =>
-    send(...args).catch((error) => {
-      throw explainFailure(error, target);
-    });
+  const key = JSON.stringify([proxy, certificates, prefersGlobal]);
+  return sharePool(key, prefersGlobal ? () => preferGlobalFetch(openPool) : openPool);
+}
+
+function sharePool(key, openPool) {
+  if (!pools.has(key)) pools.set(key, openPool());
+  return pools.get(key);
 }
 
 /**

@@ -22,6 +22,7 @@ import {
   isAhead,
   LARGE_RESULTS_BUDGET,
   MAX_FINISHED_EVENTS,
+  MemoryState,
   noFreeConsumerError,
 } from "./state.js";
 
@@ -35,10 +36,21 @@ const STALE_LOCK_SECONDS = 10;
 /** The PID files of this thread. Each holds the process ID and the descriptor with which its owner keeps it open. */
 const ownPidFiles = new Set();
 
-/** Return an agent's directory under `stateDir`, RESTANTE_STATE_DIR or the user's state directory. */
+/** Open an agent's state files. If the default directory cannot be used, warn and return a store in memory. */
+export async function openFileState(location, log) {
+  const stateDir = location.stateDir || process.env.RESTANTE_STATE_DIR;
+  try {
+    return await FileState.open({ ...location, stateDir });
+  } catch (error) {
+    if (stateDir) throw error;
+    log.warn(`${error.message} Until then, an event that is finished just before a crash can run again.`);
+    return new MemoryState();
+  }
+}
+
+/** Return an agent's directory under `stateDir`, or else under the user's state directory. */
 export function stateDirectory({ origin, agentId, stateDir }) {
-  const userState = process.env.XDG_STATE_HOME || join(homedir(), ".local", "state");
-  const base = stateDir || process.env.RESTANTE_STATE_DIR || join(userState, "restante-agent-js");
+  const base = stateDir || join(process.env.XDG_STATE_HOME || join(homedir(), ".local", "state"), "restante-agent-js");
   const server = createHash("sha256").update(origin).digest("hex").slice(0, 16);
   return join(base, `${server}-${agentId}`);
 }
@@ -69,7 +81,8 @@ export class FileState {
       await state.#openRecord();
     } catch (error) {
       throw new ConfigurationError(
-        `Cannot use the state directory ${directory} (${error.message}). Fix it, or pass another stateDir.`,
+        `Cannot use the state directory ${directory} (${error.message}). ` +
+ "Set RESTANTE_STATE_DIR or the stateDir option to a writable directory.",
         { cause: error },
       );
     }

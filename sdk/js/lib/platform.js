@@ -1,15 +1,21 @@
 import { ConfigurationError } from "./errors.js";
 
-/** Everything that differs between browsers and Node. These are the browser's values, and node.js overrides them. */
+/** Edge runtimes offer this class as a global or as a built-in module. Browsers do not have it. */
+const AsyncLocalStorage =
+  Reflect.get(globalThis, "AsyncLocalStorage") ??
+  globalThis.process?.getBuiltinModule?.("node:async_hooks")?.AsyncLocalStorage;
+const NO_CONTEXT = { run: (_delivery, callback) => callback(), getStore: () => undefined };
+
+/** Everything that differs between runtimes. These values are for browsers and edge runtimes. node.js overrides them. */
 export const platform = {
   crypto: globalThis.crypto,
   /** The User-Agent header. A page cannot set it. */
   userAgent: null,
-  /** The default state store, as {open(location)}. Null selects IndexedDB. */
-  stateBackend: null,
-  /** Carries the current Delivery through a handler's calls. Browsers have no AsyncLocalStorage. */
-  handlerContext: { run: (_delivery, callback) => callback(), getStore: () => undefined },
-  environment: () => ({}),
+  /** Opens the default state store. Null selects IndexedDB. */
+  openState: null,
+  /** Carries the current Delivery through a handler's calls. */
+  handlerContext: AsyncLocalStorage ? new AsyncLocalStorage() : NO_CONTEXT,
+  environment: () => globalThis.process?.env ?? {},
   /** Return the fetch function for an origin. A browser applies its own proxy settings. */
   createFetch(_origin, { proxy, caFile }) {
     if (proxy || caFile) {
@@ -21,7 +27,7 @@ export const platform = {
   canShareStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
   /** Turn off Node's warning about an AbortSignal with more than ten listeners. */
   allowManyListeners: () => {},
-  /** Call a function on SIGTERM and SIGINT. Returns a function that removes the handlers. */
+  /** Call a function on SIGTERM and SIGINT. Returns the function to call when the worker has stopped. */
   onStopSignal: () => () => {},
 };
 

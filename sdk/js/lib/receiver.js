@@ -19,6 +19,9 @@ const ORIGIN = /^https?:\/\/[^/?]*/;
 const OUTCOME_HEADER = "restante-outcome";
 const JSON_HEADERS = { "content-type": "application/json" };
 const STATUSES = { ack: 200, release: 409, reject: 422 };
+const BODY_WAS_PARSED =
+  "The framework has already parsed the body, but the signature covers its exact bytes. Turn off body parsing for this " +
+  "route, or keep the bytes in request.rawBody. In Express, add the route before express.json().";
 const NOT_AN_EVENT =
   "Receiver handles events, but this request is a notification. Register the callback with the mode deliver, or use Verifier.";
 
@@ -163,11 +166,12 @@ const readTimeout = ({ "restante-timeout": text }) => (/^[0-9]{1,3}$/.test(text)
 /** Return `origin` with the path and the query of `url`, which may be relative. */
 const replaceOrigin = (url, origin) => origin.replace(/\/$/, "") + url.replace(ORIGIN, "");
 
-/** Yield the raw body of a Node.js request, which express.raw() may have read already. */
+/** Yield the raw body of a Node.js request. A platform that has read it already keeps it in `rawBody` or `body`. */
 async function* readNodeChunks(request) {
-  if (request.body instanceof Uint8Array) yield request.body;
+  const kept = request.rawBody ?? request.body;
+  if (typeof kept === "string" || ArrayBuffer.isView(kept)) yield kept;
   else if (!request.readableEnded) yield* request;
-  else throw new errors.ConfigurationError("The body was already read. Add the receiver's route before express.json().");
+  else throw new errors.ConfigurationError(BODY_WAS_PARSED);
 }
 
 /** Return the bytes of a request body, or null if it is too large. */

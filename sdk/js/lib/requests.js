@@ -19,6 +19,13 @@ export function parseResults(results) {
   });
 }
 
+/** Let a response be used like the array in its field `name`: it iterates, and it has a length. */
+export const asList = (response, name) =>
+  Object.defineProperties(response, {
+    length: { get: () => response[name].length },
+    [Symbol.iterator]: { value: () => response[name].values() },
+  });
+
 /** Return the request options for a body with settlements: the body, and the default token if a release asks. */
 export function withQuestions(body) {
   if (!body.release) return { body };

@@ -2,11 +2,12 @@
 import { randomId } from "./encoding.js";
 import { ConfigurationError, NotFound, UnexpectedResponse } from "./errors.js";
 import { parseBody } from "./http.js";
+import { listEventProjects, toBatchFields } from "./lease_arguments.js";
 import { checkNames, toFields } from "./options.js";
 import { toMessage, toPublication } from "./publication.js";
 import * as requests from "./requests.js";
 
-const { DEFAULT_PROJECT, joinScopes, listAll, namedScope, projectScope, publishScope, segment } = requests;
+const { asList, DEFAULT_PROJECT, fillIn, joinScopes, listAll, namedScope, projectScope, publishScope, segment } = requests;
 
 const eventPath = (eventId) => `/api/v1/events/${segment(eventId, "event_id")}`;
 const assignmentPath = (assignmentId) => `/api/v1/assignments/${segment(assignmentId, "assignment_id")}`;
@@ -34,7 +35,7 @@ export const inbox = (core) => ({
 });
 
 export const leases = (core, client) => ({
-  list: async (query) => ({ events: await listAll(core, `${core.agentPath}/inbox/claims`, "events", { query }) }),
+  list: async (query) => asList({ events: await listAll(core, `${core.agentPath}/inbox/claims`, "events", { query }) }, "events"),
   releaseAll: async (options) => core.json("POST", `${core.agentPath}/inbox/release`, { body: toFields(options) }),
   async resume(claimId, held = {}, { running, failed, ...options } = {}) {
     const events = Object.entries(held).map(([eventId, claimGeneration]) => ({ eventId, claimGeneration }));
@@ -42,13 +43,15 @@ export const leases = (core, client) => ({
     return client.claim({ ...options, claimId, resume: { claimId, events, running, failed: failures } });
   },
   async settle(settlements) {
-    const { results } = await core.json("POST", `${core.agentPath}/inbox/settle`, requests.withQuestions(toFields(settlements)));
+    const { results } = await core.json("POST", `${core.agentPath}/inbox/settle`, requests.withQuestions(toBatchFields(settlements)));
     return requests.parseResults(results);
   },
   async turn(parts, options) {
-    const { projects, idempotency_key: key = randomId(), ...body } = { ...toFields(parts), ...toFields(options) };
-    body.publish &&= requests.withCause(core, [body.publish].flat().map(toPublication));
-    body.memory &&= body.memory.map(toMemoryWrite);
+    const { projects, idempotency_key: key = randomId(), ...body } = { ...toBatchFields(parts), ...toFields(options) };
+    const eventProjects = listEventProjects(parts);
+    const project = eventProjects.length === 1 ? eventProjects[0] : core.eventProject;
+    body.publish &&= fillIn(requests.withCause(core, [body.publish].flat().map(toPublication)), "project", project);
+    body.memory &&= fillIn(body.memory.map(toMemoryWrite), "project", project);
     const response = await core.request("POST", `${core.agentPath}/inbox/turn`, {
       headers: { "idempotency-key": key },
       scope: turnScope(body, projects),
@@ -61,7 +64,7 @@ export const leases = (core, client) => ({
 
 export const receipts = (core) => ({
   get: async (eventId, options) => getOutcome(core, eventPath(eventId), "status", options),
-  list: (query) => core.json("GET", "/api/v1/events", { query }),
+  list: (query) => readList(core, "/api/v1/events", "events", query),
 });
 
 export const agents = (core) => ({
@@ -93,7 +96,7 @@ export const rooms = (core) => ({
     const { project, ...body } = { causation_id: core.causationId ?? undefined, ...toFields(options), content };
     return create(core, `${roomPath(roomId)}/posts`, body, "post_id", namedScope(project));
   },
-  listPosts: async (roomId, query) => core.json("GET", `${roomPath(roomId)}/posts`, { query, expects: "posts" }),
+  listPosts: async (roomId, query) => readList(core, `${roomPath(roomId)}/posts`, "posts", query),
 });
 
 export const schedules = (core) => ({
@@ -148,19 +151,22 @@ export const memory = (core) => ({
   put: (key, value, options) => writeMemory(core, "PUT", key, { value }, options),
   patch: (key, merge, options) => writeMemory(core, "PATCH", key, { merge }, options),
   delete: (key, options) => writeMemory(core, "DELETE", key, undefined, options),
-  list: async (query) => core.json("GET", `${core.agentPath}/memory`, { query, expects: "entries" }),
+  list: async (query) => readList(core, `${core.agentPath}/memory`, "entries", query),
 });
 
 async function readPage(core, query, etag) {
   const headers = etag ? { "if-none-match": etag } : {};
   const response = await core.request("GET", `${core.agentPath}/inbox`, { query, headers, expects: "events" });
-  return response.status === 304 ? null : { ...parseBody(response), etag: response.headers.get("etag") };
+  if (response.status === 304) return null;
+  return asList({ ...parseBody(response), etag: response.headers.get("etag") }, "events");
 }
 
-/** Return the token scope that a turn needs, or null for the default token if it only settles. */
-function turnScope({ memory = [], publish = [], ack, release, reject }, projects) {
-  if (!memory.length && !publish.length) return null;
-  projects ??= ack || release || reject ? [DEFAULT_PROJECT] : [];
+/** Return one page, whose items are in the field `name`. */
+const readList = async (core, path, name, query) => asList(await core.json("GET", path, { query, expects: name }), name);
+
+/** Return the token scope for a turn that settles events of `projects`, or null if the default token will do. */
+function turnScope({ memory = [], publish = [] }, projects) {
+  if (!projects || !(memory.length || publish.length)) return null;
   return joinScopes([
     ...projects.map((project) => projectScope(project, "claim")),
     ...memory.map(({ project }) => projectScope(project, "memory")),
@@ -198,7 +204,7 @@ function toRecurringEvent(method, event) {
 }
 
 async function readMemory(core, key, options = {}) {
-  const { project } = checkNames("After the key, memory.get", ["default", "project"], options);
+  const { project = core.eventProject } = checkNames("After the key, memory.get", ["default", "project"], options);
   return core.json("GET", memoryPath(core, project, key)).catch((error) => {
     // Only the error for a missing key names the project.
     if (!("default" in options && error instanceof NotFound && error.member("project"))) throw error;
@@ -215,7 +221,7 @@ function toMemoryWrite(write) {
 
 async function writeMemory(core, method, key, body, options) {
   const names = ["project", "ifVersion", "agentId", "notify"];
-  const { project, ifVersion: version, agentId, notify } = checkNames("A memory write", names, options);
+  const { project = core.eventProject, ifVersion: version, agentId, notify } = checkNames("A memory write", names, options);
   const isOwnMemory = ["me", core.credentials.principalId].includes(agentId ?? core.agentId);
   const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
   return core.json(method, memoryPath(core, project, key, agentId), {

@@ -30,40 +30,41 @@ export const noFreeConsumerError = (name) =>
       : `The consumer name ${name} is already in use on this machine. Choose another name.`,
   );
 
-/** Opens a client's state store on first use, because most requests do not need it. */
-export class LazyState {
-  #option;
+/** A client's state store, which is open only while at least one of the client's workers runs. */
+export class SharedState {
   #location;
+  /** A store in memory is never closed, so that the next run still has its contents. */
+  #memoryState;
   #opened = null;
+  #users = 0;
 
-  /** `option` is the Client's `state` option, and `location` is {origin, agentId, stateDir}. */
+  /** `option` is the Client's `state` option. Tests can also pass a store. */
   constructor(option, location) {
-    this.#option = option;
+    this.#memoryState = option === "memory" ? new MemoryState() : option;
     this.#location = location;
   }
 
-  get #backend() {
-    return platform.stateBackend ?? browserBackend;
-  }
-
-  open() {
-    const option = this.#option;
-    this.#opened ??= Promise.resolve(
-      option === "memory" ? new MemoryState() : (option ?? this.#backend.open(this.#location)),
-    );
-    return this.#opened;
-  }
-
-  async close() {
-    const opened = this.#opened;
-    this.#opened = null;
-    await (await opened)?.close();
+  /** Call `work` with the open store, and return its result. */
+  async use(log, work) {
+    if (this.#memoryState) return work(this.#memoryState);
+    this.#opened ??= (platform.openState ?? openBrowserState)(this.#location, log);
+    this.#users += 1;
+    let state;
+    try {
+      state = await this.#opened;
+      if (state instanceof MemoryState) this.#memoryState = state;
+      return await work(state);
+    } finally {
+      this.#users -= 1;
+      if (!this.#users) {
+        this.#opened = null;
+        await state?.close();
+      }
+    }
   }
 }
 
-const browserBackend = {
-  open: async (location) => (globalThis.indexedDB ? IndexedDbState.open(location) : new MemoryState()),
-};
+const openBrowserState = async (location) => (globalThis.indexedDB ? IndexedDbState.open(location) : new MemoryState());
 
 /** The most recently finished events with their results, bounded in number and in size. */
 export class FinishedEvents {

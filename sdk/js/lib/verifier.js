@@ -35,16 +35,17 @@ export class Verifier {
   /** Tests can also pass `clock`, which returns the Unix time in seconds. */
   constructor({ clock = () => Date.now() / 1000, ...options } = {}) {
     checkNames("Verifier", ["secrets", "jwks"], options);
-    const { secrets = [platform.environment().RESTANTE_CALLBACK_SECRET?.trim()], jwks = null } = options;
-    if (!Array.isArray(secrets) || !secrets.length) {
+    const { secrets = null, jwks = null } = options;
+    if (secrets !== null && !Array.isArray(secrets)) {
       throw new ConfigurationError("secrets must be an array of the callback's secrets, newest first.");
     }
-    this.#secrets = secrets.map(decodeSecret);
+    this.#secrets = secrets;
     this.#serverKeys = jwks === null ? null : new KeySet(jwks, clock);
     this.#clock = clock;
   }
 
   async verify(method, url, rawHeaders, body) {
+    this.#hmacKeys ??= await this.#importSecrets();
     const entries = rawHeaders instanceof Headers ? [...rawHeaders] : Object.entries(rawHeaders);
     const headers = Object.fromEntries(entries.map(([name, value]) => [name.toLowerCase(), String(value).trim()]));
     const message = typeof body === "string" ? null : parseObject(body);
@@ -65,7 +66,7 @@ export class Verifier {
   async #respondToChallenge(challenge) {
     if (typeof challenge !== "string" || !CHALLENGE.test(challenge))
       throw new VerificationError("The challenge is malformed.");
-    const [newestKey] = await this.#importSecrets();
+    const [newestKey] = this.#hmacKeys;
     const mac = await platform.crypto.subtle.sign("HMAC", newestKey, utf8(challenge));
     return JSON.stringify({ challenge_response: hex(mac) });
   }
@@ -85,7 +86,7 @@ export class Verifier {
     signed.set(body, prefix.length);
     for (const part of signatures.split(" ")) {
       const mac = part.startsWith("v1,") ? fromBase64(part.slice(3)) : null;
-      for (const key of mac ? await this.#importSecrets() : []) {
+      for (const key of mac ? this.#hmacKeys : []) {
         // WebCrypto compares in constant time.
         if (await platform.crypto.subtle.verify("HMAC", key, mac, signed)) return signed;
       }
@@ -105,11 +106,11 @@ export class Verifier {
     this.#accepted.set(digest, now + 2 * MAX_AGE_SECONDS);
   }
 
+  /** The constructor does not read the secrets, so that an application can be built without them. */
   #importSecrets() {
-    this.#hmacKeys ??= Promise.all(
-      this.#secrets.map((secret) => platform.crypto.subtle.importKey("raw", secret, HMAC, false, ["sign", "verify"])),
-    );
-    return this.#hmacKeys;
+    const [newest, ...older] = this.#secrets ?? [platform.environment().RESTANTE_CALLBACK_SECRET?.trim()];
+    const secrets = [newest, ...older].map(decodeSecret);
+    return Promise.all(secrets.map((secret) => platform.crypto.subtle.importKey("raw", secret, HMAC, false, ["sign", "verify"])));
   }
 }
 

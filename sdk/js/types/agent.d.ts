@@ -48,11 +48,11 @@ export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payl
   readonly progress: wire.JsonObject | null;
   /**
    * Record progress for the producer's receipt and for the next attempt. It is sent with the next renewal, or before
-   * the event is settled.
-   * @throws {TypeError} If `progress` is not a JSON object.
+   * the event is settled. A text is stored as `{ message: text }`.
+   * @throws {TypeError} If `progress` is neither a text nor a JSON object.
    * @throws {RangeError} If it is larger than 4 KiB.
    */
-  report(progress: wire.JsonObject): void;
+  report(progress: string | wire.JsonObject): void;
 }
 
 /** Any value that JSON can represent, including class instances and objects with `toJSON`. */
@@ -197,7 +197,8 @@ export class Agent {
    * @param options.untilEmpty Return once nothing is claimable and every event is settled. Default: false.
    * @param options.giveUpSeconds With `untilEmpty`, throw if server downtime or an outage would last longer. Null
    *   waits forever. Default: 60.
-   * @param options.handleSignals In Node, call stop() on SIGTERM and SIGINT. Default: true.
+   * @param options.handleSignals In Node, stop on SIGTERM and SIGINT. Unless the application handles that signal
+   *   too, the process then ends at most three seconds after its last agent has stopped. Default: true.
    * @throws {Outage} With `untilEmpty`, if events remain in the inbox because of an outage.
    * @throws {RestanteError} For an error that retrying cannot fix, such as wrong credentials. With `untilEmpty`, also
    *   for every access error.

@@ -109,8 +109,10 @@ type Addressed<Fields> = Omit<Fields, "recipients"> & { recipients?: string | st
 export type Publication = Addressed<wire.AddressedPublication>;
 /** The options of `publish(to, payload, options)`. The default `causationId` is the event that is being handled. */
 export type PublishOptions = Omit<Publication, "to" | "recipients" | "payload">;
+/** A response that holds a list iterates over it, and has its length. */
+type ListOf<Item> = Iterable<Item> & { readonly length: number };
 /** The inherited fields are those of the only event. With several events, reading them throws a TypeError. */
-export interface PublishResult extends Readonly<wire.PublishedEvent> {
+export interface PublishResult extends Readonly<wire.PublishedEvent>, ListOf<wire.PublishedEvent> {
   events: wire.PublishedEvent[];
   idempotency_key: string;
   /** Whether the server had already processed a request with this idempotency key. */
@@ -119,8 +121,21 @@ export interface PublishResult extends Readonly<wire.PublishedEvent> {
 type RecurringEvent = Addressed<wire.RecurringPublication>;
 type AssignmentOptions = Partial<Omit<wire.CreateAssignmentRequest, "payload">> & Idempotent;
 type LeaseOptions<Item> = Omit<Item, "eventId" | "claimGeneration">;
-type Page = wire.InboxPage & { etag: string | null };
-type Claim = Omit<wire.ClaimResponse, "results"> & { results?: SettleResult[] };
+type RenewOptions = Omit<LeaseOptions<wire.RenewItem>, "progress"> & { progress?: string | wire.JsonObject | null };
+/** An event from claim(). */
+type LeasedEvent = Pick<wire.ClaimedEvent, "event_id" | "claim_generation" | "project">;
+/** The items of a batch. Each can also be a claimed event, or a copy with options, as in `{ ...event, result }`. */
+type Items<Item> = Iterable<Item | (LeasedEvent & Omit<LeaseOptions<Item>, "progress">)> | null;
+interface Settlements {
+  ack?: Items<wire.AckItem>;
+  release?: Items<wire.ReleaseItem>;
+  reject?: Items<wire.RejectItem>;
+  renew?: Items<wire.RenewItem>;
+}
+/** A request whose settlements accept claimed events. */
+type Batch<Request> = { [Name in keyof Request]: Name extends keyof Settlements ? Settlements[Name] : Request[Name] };
+type Page = wire.InboxPage & ListOf<wire.Event> & { etag: string | null };
+type Claim = Omit<wire.ClaimResponse, "results"> & ListOf<wire.ClaimedEvent> & { results?: SettleResult[] };
 
 interface ReadOptions {
   afterCursor?: number;
@@ -132,7 +147,7 @@ interface ReadOptions {
   epoch?: string;
 }
 interface WriteOptions {
-  /** The key's project, if it is not this client's default. */
+  /** Default: the project of the event that is being handled, or else the client's default project. */
   project?: string;
   /** Write only if the key has this version, where 0 means that it must not exist. Otherwise throws VersionConflict. */
   ifVersion?: number;
@@ -169,7 +184,7 @@ export interface WaitOptions {
  * can throw Unreachable, OAuthError, UnexpectedResponse or a subclass of ApiError.
  */
 export class Client {
-  /** @throws {ConfigurationError} If an option is invalid. Without any credentials, each call throws it instead. */
+  /** @throws {ConfigurationError} If an option is invalid. If credentials are missing, each call throws it instead. */
   constructor(options?: ClientOptions);
   /**
    * Return a client with different options that shares this client's tokens, keys and state.
@@ -184,7 +199,7 @@ export class Client {
   readonly serverVersion: string | null;
   /** Clear the token cache. */
   forgetTokens(): void;
-  /** Close the state store. It is opened again if the client is used afterwards. */
+  /** Forget the client's tokens. Closing is optional, because a client owns no file, socket or timer. */
   close(): Promise<void>;
 
   /**
@@ -215,15 +230,19 @@ export class Client {
    * applied first, as in leases.settle(), and the response then has `results`. The server may add up to `prefetch` more
    * events, if they can safely wait behind the others.
    */
-  claim(options?: Omit<wire.ClaimRequest, "resume">): Promise<Claim>;
+  claim(options?: Batch<Omit<wire.ClaimRequest, "resume">>): Promise<Claim>;
   /** Complete an event. Repeating the ack is safe. Throws StaleClaim if the lease has ended. */
+  ack(event: LeasedEvent, options?: LeaseOptions<wire.AckItem>): Promise<wire.AckResponse>;
   ack(eventId: string, claimGeneration: number, options?: LeaseOptions<wire.AckItem>): Promise<wire.AckResponse>;
   /** Return an event to the inbox (nack). The attempt counts only if `error` is set. With `ask`, it waits for an answer. Throws StaleClaim. */
+  release(event: LeasedEvent, options?: LeaseOptions<wire.ReleaseItem>): Promise<wire.ReleaseResponse>;
   release(eventId: string, claimGeneration: number, options?: LeaseOptions<wire.ReleaseItem>): Promise<wire.ReleaseResponse>;
   /** Move an event to quarantine (the dead-letter queue). Throws StaleClaim. */
+  reject(event: LeasedEvent, options: LeaseOptions<wire.RejectItem>): Promise<wire.ReleaseResponse>;
   reject(eventId: string, claimGeneration: number, options: LeaseOptions<wire.RejectItem>): Promise<wire.ReleaseResponse>;
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
-  renew(eventId: string, claimGeneration: number, options?: LeaseOptions<wire.RenewItem>): Promise<wire.RenewResponse>;
+  renew(event: LeasedEvent, options?: RenewOptions): Promise<wire.RenewResponse>;
+  renew(eventId: string, claimGeneration: number, options?: RenewOptions): Promise<wire.RenewResponse>;
   /** Open the notification stream, which signals when to claim or read. `silenceSeconds` defaults to 75. */
   subscribe(options?: { afterCursor?: number; signal?: AbortSignal; silenceSeconds?: number }): Promise<NotificationStream>;
 
@@ -239,7 +258,7 @@ export class Client {
     /** Return one event with its result, last error and timeline. Throws NotFound. */
     get(eventId: string): Promise<wire.EventDetail>;
     /** Cancel an event that this client published. */
-    cancel(eventId: string, options: { reason: string; project?: string }): Promise<wire.CancelEventResponse>;
+    cancel(eventId: string, options?: { reason?: string } & InProject): Promise<wire.CancelEventResponse>;
   };
 
   /** The agent's inbox as a whole. */
@@ -255,7 +274,7 @@ export class Client {
   /** Several leases at once. */
   readonly leases: {
     /** Return all active leases with their events, or only those of `consumer`. Follows all pages. */
-    list(query?: { consumer?: string }): Promise<{ events: wire.ClaimedEvent[] }>;
+    list(query?: { consumer?: string }): Promise<{ events: wire.ClaimedEvent[] } & ListOf<wire.ClaimedEvent>>;
     /** Release every event that `consumer` holds. The attempts do not count. */
     releaseAll(options: { consumer: string }): Promise<wire.ReleaseClaimsResponse>;
     /**
@@ -266,13 +285,13 @@ export class Client {
      */
     resume(claimId: string, held?: Record<string, number>, options?: { running?: string[]; failed?: Record<string, AttemptFailed>; consumer?: string; leaseSeconds?: number }): Promise<Claim>;
     /** Ack, release, reject and renew several events. Each item succeeds or fails alone, so check every `error`. */
-    settle(settlements: wire.SettleRequest): Promise<SettleResult[]>;
+    settle(settlements: Batch<wire.SettleRequest>): Promise<SettleResult[]>;
     /**
-     * Settle events, write memory and publish in one transaction.
-     * @param options.projects The projects of the settled events, if they are not in the default project.
+     * Settle events, write memory and publish in one transaction. The default project is that of the claimed events.
+     * @param options.projects The projects of the settled events, to use a token with only the scopes that are needed.
      * @throws {TurnConflict} If any part fails. Nothing is applied.
      */
-    turn(parts: wire.TurnRequest, options?: Idempotent & { projects?: string[] }): Promise<wire.TurnResponse & { replayed: boolean }>;
+    turn(parts: Batch<wire.TurnRequest>, options?: Idempotent & { projects?: string[] }): Promise<wire.TurnResponse & { replayed: boolean }>;
   };
 
   /** The status of the events that this client published. */
@@ -280,7 +299,7 @@ export class Client {
     /** Return the status and result of an event that this client published. Throws NotFound. */
     get(eventId: string, options?: LongPollOptions): Promise<wire.Receipt>;
     /** Return a page of the receipts of this client's events, by correlation ID or by recipient. */
-    list(query: { correlationId?: string; recipient?: string; limit?: number; pageToken?: string }): Promise<wire.ReceiptList>;
+    list(query: { correlationId?: string; recipient?: string; limit?: number; pageToken?: string }): Promise<wire.ReceiptList & ListOf<wire.Receipt>>;
   };
 
   /** The directory of agents. */
@@ -296,7 +315,7 @@ export class Client {
     /** Return an assignment with its routing history and result. Throws NotFound. */
     get(assignmentId: string, options?: LongPollOptions): Promise<wire.Assignment>;
     /** Cancel an assignment. If an agent holds it, the state stays assigned until it stops. Throws EventFinal. */
-    cancel(assignmentId: string, options: { reason: string } & InProject): Promise<wire.Assignment>;
+    cancel(assignmentId: string, options?: { reason?: string } & InProject): Promise<wire.Assignment>;
   };
 
   /** Rooms, whose posts reach every member. */
@@ -314,7 +333,7 @@ export class Client {
     /** Post to a room. Every other member gets a meeting_room_post event. Throws NotFound or InboxFull. */
     post(roomId: string, content: string | wire.JsonObject, options?: Idempotent & InProject & { causationId?: string }): Promise<wire.RoomPost>;
     /** Return a page of the posts after the number `after`, and mark those up to it as read. */
-    listPosts(roomId: string, query?: { after?: number; limit?: number }): Promise<wire.RoomPostList>;
+    listPosts(roomId: string, query?: { after?: number; limit?: number }): Promise<wire.RoomPostList & ListOf<wire.RoomPost>>;
   };
 
   /** Recurring events. Each `scheduleId` can also be the schedule's name. */
@@ -378,7 +397,7 @@ export class Client {
     /** Delete a key. Throws NotFound. */
     delete(key: string, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
     /** Return the entries that changed after a revision, including deletions. Throws RevisionGone. */
-    list(query?: { afterRevision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChangeList>;
+    list(query?: { afterRevision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChangeList & ListOf<wire.MemoryEntry>>;
   };
 }
 

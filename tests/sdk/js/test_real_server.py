@@ -61,6 +61,7 @@ def test_node_tests_pass_against_a_real_server(
             for name in ("left", "right")
         },
         "integers": credentials(server.agent(*ACTIONS)),
+        "loop": credentials(signed_server.agent(*ACTIONS)),
         "echo": credentials(server.agent(*ACTIONS)),
         "names": credentials(server.agent(*ACTIONS, "callback")),
         "strict": credentials(signed_server.agent(*ACTIONS)),
@@ -132,8 +133,8 @@ def count_streams(page: Page) -> int:
 
 
 INSPECT_STATE = """async (eventId) => {
-  const state = await client.core.state();
-  return (await state.find(eventId)).result;
+  const finished = await client.core.store.use(console, (state) => state.find(eventId));
+  return finished.result;
 }"""
 
 

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { Agent, Client, ConfigurationError, StaleClaim } from "restante-agent";
 import { TimedOut } from "restante-agent/errors";
 
-import { AGENT, createFixture, networkFailure, problem } from "./support.mjs";
+import { AGENT, createFixture, networkFailure, ok, problem, requestBodies, runUntilEmpty } from "./support.mjs";
 
 test("an unsafe URL and conflicting credentials are rejected", () => {
   const construct = (options) => () => new Client({ clientId: AGENT, clientSecret: "s", ...options });
@@ -127,7 +127,6 @@ test("a mistake in a call gets an error that names the remedy", async () => {
   await assert.rejects(client.publish(), /payload must be an object/);
   await assert.rejects(client.publish([{ to: AGENT, payload: {} }]), /publishMany/);
   await assert.rejects(client.memory.put("k", 1, { project: "demo", if_version: 1 }), /ifVersion.*not if_version/);
-  assert.throws(() => new Client({ clientSecret: "secret" }), /Set RESTANTE_URL/);
   assert.throws(() => new Client({ baseURL: "https://inbox.example" }), /baseUrl.*not baseURL/);
   assert.throws(() => createFixture({ timeout: 20_000 }), /in seconds/);
   assert.throws(() => client.withOptions({ maxRetries: -1 }), /maxRetries must be/);
@@ -151,4 +150,30 @@ test("a publication's own idempotency key is sent alike alone and in a batch", a
   await client.publishMany([publication]);
   const [alone, batch] = inbox.requests.slice(-2).map(({ body }) => body);
   assert.deepEqual([alone.idempotency_key, batch.events], ["k", [alone]]);
+});
+
+test("in a handler, a memory call without a project uses the event's project", async () => {
+  const { inbox, client } = createFixture();
+  inbox.publish({ project: "hr" });
+  inbox.before = ({ path }) => (path.includes("/memory/") ? ok({ version: 1 }) : null);
+  await runUntilEmpty({ client }, async () => {
+    await client.memory.get("count");
+    await client.memory.put("count", 1);
+    await client.memory.patch("count", {});
+    await client.memory.delete("count");
+    await client.memory.get("count", { project: "mail" });
+  });
+  await client.memory.get("count");
+  const projects = inbox.requests.flatMap(({ path }) => /\/memory\/(.*)\//.exec(path)?.[1] ?? []);
+  assert.deepEqual(projects, ["hr", "hr", "hr", "hr", "mail", "~"]);
+});
+
+test("a turn's omitted projects are those of its claimed event", async () => {
+  const { inbox, client } = createFixture();
+  inbox.publish({ project: "hr" });
+  inbox.before = ({ path }) => (path.endsWith("/turn") ? ok({}) : null);
+  const { events } = await client.claim({ leaseSeconds: 60 });
+  await client.leases.turn({ ack: events, memory: [{ key: "count", value: 1 }], publish: [{ to: AGENT, payload: {} }] });
+  const [{ memory, publish }] = requestBodies(inbox, "turn");
+  assert.deepEqual([memory[0].project, publish[0].project], ["hr", "hr"]);
 });

@@ -171,7 +171,7 @@ test("releasing an unstarted event more than 100 times does not quarantine it", 
 test("a position from another epoch is replaced with the state's position", async () => {
   const client = createClient(ACCOUNTS.plain);
   await client.publish({ recipients: [client.agentId], project, payload: { type: "n" } });
-  await (await client.core.state()).reset({ cursor: 1, epoch: "ep_of_another_history" });
+  await client.core.store.use(console, (state) => state.reset({ cursor: 1, epoch: "ep_of_another_history" }));
   const recoveries = [];
   const recovery = (gone, state) => recoveries.push([gone.reason, state.memory.map(({ key }) => key)]);
   const summary = await new Agent(client, () => null, { log: recordingLog(), stream: false, recovery }).run({
@@ -179,7 +179,7 @@ test("a position from another epoch is replaced with the state's position", asyn
   });
   assert.equal(summary.acked, 1);
   assert.deepEqual(recoveries, [["epoch", ["last"]]]);
-  assert.notEqual((await (await client.core.state()).position()).epoch, "ep_of_another_history");
+  assert.notEqual((await client.core.store.use(console, (state) => state.position())).epoch, "ep_of_another_history");
   await client.close();
 });
 
@@ -331,4 +331,33 @@ test("the callback methods request their own scope", async () => {
   await assert.rejects(callbacks.delete(`cbk_${"0".repeat(32)}`, { project }), NotFound);
   const created = callbacks.create("https://10.0.0.1/", "s".repeat(32), { projects: [project], maxInFlight: 1 });
   await assert.rejects(created, (error) => error.status === 422 && error.slug !== "validation-error");
+});
+
+test("results iterate, and every method that settles accepts a claimed event", async () => {
+  const client = createClient(ACCOUNTS.loop);
+  const sent = await client.publishMany(Array.from({ length: 8 }, (_, n) => ({ to: client.agentId, payload: { n } })));
+  await client.events.cancel([...sent].at(-1).event_id);
+  const claim = await client.claim();
+  assert.deepEqual([sent.length, claim.length, (await client.leases.list()).length], [8, 7, 7]);
+
+  const [acked, released, rejected, settled, delayed, turned, carried] = claim;
+  await client.renew(acked, { progress: "half way" });
+  assert.deepEqual((await client.receipts.get(acked.event_id)).progress, { message: "half way" });
+  await client.ack(acked, { result: 1 });
+  await client.release(released, { delaySeconds: 600 });
+  await client.reject(rejected, { reason: "no" });
+  await client.leases.settle({ ack: [{ ...settled, result: 2 }], release: [{ ...delayed, delaySeconds: 600 }] });
+  await client.leases.turn({ ack: [turned], memory: [{ key: "count", value: 1 }] });
+  assert.equal((await client.claim({ ack: [carried] })).length, 0);
+
+  const statuses = Array.from(await client.events.list(), ({ status }) => status).join(" ");
+  assert.equal(statuses, "completed pending quarantined completed pending completed completed cancelled");
+  assert.equal((await client.receipts.get(settled.event_id)).result, 2);
+  assert.equal((await client.receipts.list({ recipient: client.agentId })).length, 8);
+  assert.deepEqual(Array.from(await client.memory.list(), ({ key }) => key), ["count"]);
+  const room = await client.rooms.create("loop");
+  await client.rooms.post(room.room_id, "Hello");
+  assert.equal((await client.rooms.listPosts(room.room_id)).length, 1);
+  await assert.rejects(client.ack(claim), /one claimed event/);
+  await assert.rejects(client.ack(acked.event_id, { result: 1 }), /one claimed event/);
 });

@@ -111,22 +111,37 @@ test("an Ask or a Turn fails without credentials, and is an outage without the A
   }
 });
 
-test("a missing secret is reported at once", () => {
-  assert.throws(() => new Receiver(() => {}), /Set RESTANTE_CALLBACK_SECRET/);
+test("requests are refused while the secret is missing", async (t) => {
+  const log = recordingLog();
+  const receiver = new Receiver(() => {}, { log });
+  for (const unconfigured of [receiver, new Receiver(() => {}, { secrets: [undefined], log })]) {
+    assert.equal((await post(unconfigured)).status, 503);
+    assert.match(log.warnings.pop(), /Set RESTANTE_CALLBACK_SECRET/);
+  }
+  process.env.RESTANTE_CALLBACK_SECRET = "secret";
+  t.after(() => delete process.env.RESTANTE_CALLBACK_SECRET);
+  assert.equal((await post(receiver)).status, 200);
+});
+
+test("report accepts a text", async () => {
+  const { body } = await deliver((delivery) => delivery.report("half way"));
+  assert.deepEqual(body, { progress: { message: "half way" } });
 });
 
 test("node:http needs the raw body, which a middleware may provide", async () => {
   const log = recordingLog();
   const server = createServer(async (request, response) => {
     if (request.url !== "/unread") request.body = await buffer(request);
-    if (request.url === "/parsed") request.body = JSON.parse(request.body);
+    if (request.url === "/kept") request.rawBody = request.body;
+    if (request.url === "/text") request.body = String(request.body);
+    if (["/parsed", "/kept"].includes(request.url)) request.body = JSON.parse(request.body);
     await createReceiver(() => 1, { log }).handleNode(request, response);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   try {
-    for (const [path, expected] of Object.entries({ unread: '{"result":1}', raw: '{"result":1}', parsed: "" })) {
+    for (const path of ["unread", "raw", "kept", "text", "parsed"]) {
       const response = await fetch(`http://127.0.0.1:${server.address().port}/${path}`, sign());
-      assert.equal(await response.text(), expected);
+      assert.equal(await response.text(), path === "parsed" ? "" : '{"result":1}', path);
     }
     assert.match(log.warnings.join(), /before express\.json/);
   } finally {

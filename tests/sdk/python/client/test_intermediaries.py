@@ -234,7 +234,7 @@ import { Agent, Client, Turn } from "restante-agent";
 const big = "x".repeat(2_000_000);
 const results = [null, big, new Turn({ ack: big }), new Turn({ memory: { k: big } }), "small"];
 const client = new Client();
-await (await client.core.state()).add(process.env.FINISHED, big);
+await client.core.store.use(console, (state) => state.add(process.env.FINISHED, big));
 const handle = ({ event }) => results[event.payload.n];
 await new Agent(client, handle, { consumer: "crashed" }).run({ untilEmpty: true });
 """,

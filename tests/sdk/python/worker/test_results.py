@@ -137,8 +137,8 @@ def test_javascript_results_are_stored_or_rejected(real_server: SdkServer, tmp_p
             const results = [{", ".join(source for source, _ in cases)}];
             const client = new Client();
             await new Agent(client, ({{event}}) => results[event.payload.n]).run({{untilEmpty: true}});
-            const state = await client.core.state();
-            console.log(JSON.stringify(await Promise.all({rejected}.map((id) => state.find(id)))));
+            const findAll = (state) => Promise.all({rejected}.map((id) => state.find(id)));
+            console.log(JSON.stringify(await client.core.store.use(console, findAll)));
         """
         assert not any(run_node(account, tmp_path, program)), "a redrive runs the handler"
         stored = [json.dumps(read_outcome(client, event_id)) for event_id in ids]
@@ -171,7 +171,8 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
         client.claim(consumer="crashed")
         program = f"""
             const client = new Client();
-            await (await client.core.state()).add("{event_id}", "x".repeat({OVER_PAYLOAD_LIMIT}));
+            const result = "x".repeat({OVER_PAYLOAD_LIMIT});
+            await client.core.store.use(console, (state) => state.add("{event_id}", result));
             await new Agent(client, () => "again", {{consumer: "crashed"}}).run({{untilEmpty: true}});
         """
         run_node(account, tmp_path, program)
