@@ -1,11 +1,21 @@
-export { Ack, Agent, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./types/agent.js";
-export { catchUp, Client, getDeliveryReport, MemoryView, pages, renderUntrusted } from "./types/client.js";
-export {
-  ApiError, AskFailed, AskTimedOut, ConfigurationError, CursorGone, InboxFull, NotFound,
-  RateLimited, RestanteError, StaleClaim, Unreachable, VersionConflict,
-} from "./types/errors.js";
 export type { AgentOptions, Delivery, Handler } from "./types/agent.js";
+export { Ack, Agent, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./types/agent.js";
 export type { ClientOptions, Publication, PublishOptions } from "./types/client.js";
+export { Client, catchUp, getDeliveryReport, MemoryView, pages, renderUntrusted } from "./types/client.js";
+export {
+  ApiError,
+  AskFailed,
+  AskTimedOut,
+  ConfigurationError,
+  CursorGone,
+  InboxFull,
+  NotFound,
+  RateLimited,
+  RestanteError,
+  StaleClaim,
+  Unreachable,
+  VersionConflict,
+} from "./types/errors.js";
 export type { Event } from "./types/wire.js";
 /** The version of this package. */
 export const version: string;

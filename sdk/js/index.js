@@ -3,8 +3,18 @@ export { Agent } from "./lib/agent.js";
 export { getDeliveryReport } from "./lib/ask.js";
 export { Client } from "./lib/client.js";
 export {
-  ApiError, AskFailed, AskTimedOut, ConfigurationError, CursorGone, InboxFull, NotFound,
-  RateLimited, RestanteError, StaleClaim, Unreachable, VersionConflict,
+  ApiError,
+  AskFailed,
+  AskTimedOut,
+  ConfigurationError,
+  CursorGone,
+  InboxFull,
+  NotFound,
+  RateLimited,
+  RestanteError,
+  StaleClaim,
+  Unreachable,
+  VersionConflict,
 } from "./lib/errors.js";
 export { parseJson, stringifyJson } from "./lib/json.js";
 export { version } from "./lib/platform.js";

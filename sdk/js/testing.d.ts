@@ -12,7 +12,11 @@ export interface DeliveryOptions extends Overrides<Omit<wire.ClaimedEvent, "payl
    * A person's decision: "accept", "decline", or an object such as `{ decision: "edit", value: 5 }`. For any other
    * ending, pass fields of an answer, such as `{ status: "expired" }`, or `{ result: 42 }` for an agent's result.
    */
-  answer?: "accept" | "decline" | ({ decision?: "accept" | "edit" | "respond" | "decline"; value?: unknown } & Overrides<wire.Answer>) | null;
+  answer?:
+    | "accept"
+    | "decline"
+    | ({ decision?: "accept" | "edit" | "respond" | "decline"; value?: unknown } & Overrides<wire.Answer>)
+    | null;
   /** The Ask that was answered, or its payload. Accepting it gives its `proposal`. */
   question?: HandlerResult;
   producer?: Partial<wire.Producer>;
@@ -28,6 +32,9 @@ export interface DeliveryOptions extends Overrides<Omit<wire.ClaimedEvent, "payl
  * assert.equal(await handle(makeDelivery({ order: 7 }, { answer: "accept", question })), "refunded");
  * @throws {ConfigurationError} If the payload is not an object, or an option, decision or stop reason is unknown.
  */
-export function makeDelivery<Payload extends object = any>(payload?: Payload, options?: DeliveryOptions): Delivery<Payload>;
+export function makeDelivery<Payload extends object = any>(
+  payload?: Payload,
+  options?: DeliveryOptions,
+): Delivery<Payload>;
 
 export {}; // Without this, a declaration file exports all its types.

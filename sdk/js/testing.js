@@ -88,7 +88,8 @@ function buildAnswer(answer, question) {
 
 function readQuestion(question) {
   if (question instanceof Ask) return question.ask;
-  if (isObject(question) && !operationOf(question) && !(question instanceof Promise)) return toQuestion({ payload: question });
+  if (isObject(question) && !operationOf(question) && !(question instanceof Promise))
+    return toQuestion({ payload: question });
   throw new ConfigurationError("question must be the handler's Ask, or its payload. Await an async handler.");
 }
 
@@ -114,4 +115,5 @@ function checkChoice(name, value, choices) {
 }
 
 /** Return a new ID without WebCrypto, which Node.js 18 and some test runners do not provide. */
-const createEventId = () => `evt_${Array.from({ length: 32 }, () => Math.floor(Math.random() * 16).toString(16)).join("")}`;
+const createEventId = () =>
+  `evt_${Array.from({ length: 32 }, () => Math.floor(Math.random() * 16).toString(16)).join("")}`;

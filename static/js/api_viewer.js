@@ -34,7 +34,11 @@
 
   document.addEventListener("DOMContentLoaded", () => {
     const viewer = document.getElementById("viewer");
-    new MutationObserver(repairMarkup).observe(viewer, { subtree: true, childList: true, attributeFilter: ["aria-expanded"] });
+    new MutationObserver(repairMarkup).observe(viewer, {
+      subtree: true,
+      childList: true,
+      attributeFilter: ["aria-expanded"],
+    });
     Scalar.createApiReference(viewer, {
       url: viewer.dataset.documentUrl,
       // The CSP allows only this origin, which can differ from the server's public URL.

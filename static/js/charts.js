@@ -3,9 +3,13 @@
    All charts of a page share one cursor and one zoom, which is kept in the URL's fragment. */
 "use strict";
 (() => {
-  const MINUTE = 60, HOUR = 3600, DAY = 86400;
+  const MINUTE = 60,
+    HOUR = 3600,
+    DAY = 86400;
   const UNIT_SECONDS = { ms: 0.001, s: 1, min: MINUTE, h: HOUR, d: DAY };
-  const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720].map((n) => n * MINUTE).concat([1, 2, 5, 7, 14].map((n) => n * DAY));
+  const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720]
+    .map((n) => n * MINUTE)
+    .concat([1, 2, 5, 7, 14].map((n) => n * DAY));
   const AGE_STEPS = [1, 2, 5, 10, 15, 30, ...TIME_STEPS, ...[30, 100, 365].map((n) => n * DAY)];
   const COUNT_STEPS = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((n) => n * 10 ** power)).flat();
   const LATENCY_TICKS = [0.001, 0.01, 0.1, 1, 10, MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY, 7 * DAY];
@@ -26,7 +30,12 @@
   const formatCount = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 2 }).format;
   const formatDuration = (seconds) => {
     if (seconds > 0 && seconds < 1) return `${seconds * 1000} ms`;
-    const [size, unit] = [[DAY, "d"], [HOUR, "h"], [MINUTE, "min"], [1, "s"]].find(([n]) => seconds % n === 0) ?? [1, "s"];
+    const [size, unit] = [
+      [DAY, "d"],
+      [HOUR, "h"],
+      [MINUTE, "min"],
+      [1, "s"],
+    ].find(([n]) => seconds % n === 0) ?? [1, "s"];
     return seconds ? `${seconds / size} ${unit}` : "0";
   };
   const formatTimeTick = (seconds) => {
@@ -39,13 +48,15 @@
   const readTable = (table) => {
     const rows = [...table.tBodies[0].rows].reverse();
     const { start, step, now } = table.dataset;
-    const columns = [...table.tHead.rows[0].cells].map((_, column) => rows.map((row, index) => {
-      if (!column) return toSeconds(start) + index * step;
-      const { dataset, textContent } = row.cells[column];
-      const [number, unit] = (dataset.value ?? textContent.replaceAll(",", "")).split(/\s/);
-      const value = number * (UNIT_SECONDS[unit] ?? 1);
-      return Number.isNaN(value) ? null : value;
-    }));
+    const columns = [...table.tHead.rows[0].cells].map((_, column) =>
+      rows.map((row, index) => {
+        if (!column) return toSeconds(start) + index * step;
+        const { dataset, textContent } = row.cells[column];
+        const [number, unit] = (dataset.value ?? textContent.replaceAll(",", "")).split(/\s/);
+        const value = number * (UNIT_SECONDS[unit] ?? 1);
+        return Number.isNaN(value) ? null : value;
+      }),
+    );
     return { rows, columns, step: Number(step), now: toSeconds(now) };
   };
 
@@ -63,14 +74,30 @@
       this.host.addEventListener("keydown", (event) => this.onKey(event));
       this.host.addEventListener("blur", () => setCursor(null));
       panel.addEventListener("click", (event) => this.onClick(event.target.closest("button")));
-      panel.addEventListener("scroll", (event) => { this.tableScroll = event.target.scrollTop; }, true);
-      new ResizeObserver(() => { if (this.host.clientWidth) this.plot?.setSize(this.size); }).observe(this.host);
+      panel.addEventListener(
+        "scroll",
+        (event) => {
+          this.tableScroll = event.target.scrollTop;
+        },
+        true,
+      );
+      new ResizeObserver(() => {
+        if (this.host.clientWidth) this.plot?.setSize(this.size);
+      }).observe(this.host);
     }
 
-    get size() { return { width: this.host.clientWidth, height: this.host.clientHeight }; }
-    get times() { return this.data.columns[0]; }
-    get legend() { return [...this.panel.querySelectorAll(".legend button")]; }
-    button(name) { return this.panel.querySelector(`.tools [name=${name}]`); }
+    get size() {
+      return { width: this.host.clientWidth, height: this.host.clientHeight };
+    }
+    get times() {
+      return this.data.columns[0];
+    }
+    get legend() {
+      return [...this.panel.querySelectorAll(".legend button")];
+    }
+    button(name) {
+      return this.panel.querySelector(`.tools [name=${name}]`);
+    }
 
     /* Read the table again if a live update has replaced it. */
     update() {
@@ -108,7 +135,9 @@
     }
 
     renderRowTimes() {
-      this.data.rows.forEach((row, index) => { row.cells[0].textContent = formatTime(this.times[index], "minute"); });
+      this.data.rows.forEach((row, index) => {
+        row.cells[0].textContent = formatTime(this.times[index], "minute");
+      });
     }
 
     renderLegend() {
@@ -124,17 +153,33 @@
       this.button("reset").hidden = !this.isZoomed;
     }
 
-    get isZoomed() { return zoom !== null && zoom[0] < zoom[1] && zoom[0] < this.times.at(-1) && zoom[1] > this.times[0]; }
+    get isZoomed() {
+      return zoom !== null && zoom[0] < zoom[1] && zoom[0] < this.times.at(-1) && zoom[1] > this.times[0];
+    }
     get timeRange() {
       const [first, last] = [this.times[0], this.times.at(-1)];
-      return this.isZoomed ? [Math.max(zoom[0], first), Math.min(zoom[1], last)] : [Math.min(first, last - this.data.step), last];
+      return this.isZoomed
+        ? [Math.max(zoom[0], first), Math.min(zoom[1], last)]
+        : [Math.min(first, last - this.data.step), last];
     }
 
     /* Return round values for the y axis. The first and the last are the ends of its scale. */
     chooseTicks(min, max) {
       if (this.kind === "latency") {
-        const first = Math.min(Math.max(LATENCY_TICKS.findLastIndex((tick) => tick <= (min ?? 1)), 0), LATENCY_TICKS.length - 2);
-        return LATENCY_TICKS.slice(first, Math.max(LATENCY_TICKS.findIndex((tick) => tick >= (max ?? 1)), first + 1) + 1);
+        const first = Math.min(
+          Math.max(
+            LATENCY_TICKS.findLastIndex((tick) => tick <= (min ?? 1)),
+            0,
+          ),
+          LATENCY_TICKS.length - 2,
+        );
+        return LATENCY_TICKS.slice(
+          first,
+          Math.max(
+            LATENCY_TICKS.findIndex((tick) => tick >= (max ?? 1)),
+            first + 1,
+          ) + 1,
+        );
       }
       const steps = this.kind === "age" ? AGE_STEPS : COUNT_STEPS;
       const step = steps.find((size) => size * (this.host.clientHeight < 150 ? 3 : 5) >= max) ?? steps.at(-1);
@@ -144,55 +189,104 @@
     createPlot() {
       const axis = { font: FONT, stroke: () => this.theme.text, ticks: { show: false }, gap: 6 };
       const isDuration = this.kind === "age" || this.kind === "latency";
-      const plot = new uPlot({
-        ...this.size,
-        padding: [14, 20, 0, 0],
-        legend: { show: false },
-        // The pointer handlers below replace uPlot's own, which support only a mouse.
-        cursor: {
-          y: false,
-          points: { size: 7 },
-          bind: Object.fromEntries(["mousedown", "mouseup", "mousemove", "mouseenter", "mouseleave", "click", "dblclick"].map((name) => [name, () => null])),
-          drag: { x: false, y: false },
-        },
-        tzDate: (seconds) => (times.isLocal() ? new Date(seconds * 1000) : uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC")),
-        scales: {
-          x: { range: () => this.timeRange },
-          y: {
-            distr: this.kind === "latency" ? 3 : 1,
-            range: (_, min, max) => { this.ticks = this.chooseTicks(min, max); return [this.ticks[0], this.ticks.at(-1)]; },
+      const plot = new uPlot(
+        {
+          ...this.size,
+          padding: [14, 20, 0, 0],
+          legend: { show: false },
+          // The pointer handlers below replace uPlot's own, which support only a mouse.
+          cursor: {
+            y: false,
+            points: { size: 7 },
+            bind: Object.fromEntries(
+              ["mousedown", "mouseup", "mousemove", "mouseenter", "mouseleave", "click", "dblclick"].map((name) => [
+                name,
+                () => null,
+              ]),
+            ),
+            drag: { x: false, y: false },
+          },
+          tzDate: (seconds) =>
+            times.isLocal() ? new Date(seconds * 1000) : uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC"),
+          scales: {
+            x: { range: () => this.timeRange },
+            y: {
+              distr: this.kind === "latency" ? 3 : 1,
+              range: (_, min, max) => {
+                this.ticks = this.chooseTicks(min, max);
+                return [this.ticks[0], this.ticks.at(-1)];
+              },
+            },
+          },
+          axes: [
+            {
+              ...axis,
+              size: 24,
+              space: 64,
+              incrs: TIME_STEPS,
+              grid: { show: false },
+              values: (_, ticks) => ticks.map(formatTimeTick),
+            },
+            {
+              ...axis,
+              size: 56,
+              space: 1,
+              grid: { stroke: () => this.theme.grid, width: 1 },
+              splits: () => this.ticks,
+              filter: (_, ticks) => ticks,
+              values: (_, ticks) =>
+                ticks.map((tick) =>
+                  isDuration ? formatDuration(tick) : tick < 1e5 ? tick.toLocaleString("en") : formatCount(tick),
+                ),
+            },
+          ],
+          series: [
+            {},
+            ...this.legend.map(({ name }, line) => ({
+              show: !this.hiddenLines.has(name),
+              width: 1.5,
+              stroke: () => this.theme.lines[line].color,
+              dash: this.theme.lines[line].dashes,
+              fill: () =>
+                name === "pending"
+                  ? this.theme.lines[line].color.replace("rgb(", "rgba(").replace(")", ", 0.1)")
+                  : null,
+              // A value between two gaps has no line, so it gets a dot.
+              points: {
+                show: false,
+                size: 4,
+                fill: () => this.theme.lines[line].color,
+                filter: () => this.findIsolated(line + 1),
+              },
+            })),
+          ],
+          hooks: {
+            draw: [
+              (self) => {
+                this.fadeLastStep(self);
+                queueMicrotask(() => this.showCursor());
+              },
+            ],
           },
         },
-        axes: [
-          { ...axis, size: 24, space: 64, incrs: TIME_STEPS, grid: { show: false }, values: (_, ticks) => ticks.map(formatTimeTick) },
-          {
-            ...axis, size: 56, space: 1, grid: { stroke: () => this.theme.grid, width: 1 },
-            splits: () => this.ticks, filter: (_, ticks) => ticks,
-            values: (_, ticks) => ticks.map((tick) => (isDuration ? formatDuration(tick) : tick < 1e5 ? tick.toLocaleString("en") : formatCount(tick))),
-          },
-        ],
-        series: [{}, ...this.legend.map(({ name }, line) => ({
-          show: !this.hiddenLines.has(name),
-          width: 1.5,
-          stroke: () => this.theme.lines[line].color,
-          dash: this.theme.lines[line].dashes,
-          fill: () => (name === "pending" ? this.theme.lines[line].color.replace("rgb(", "rgba(").replace(")", ", 0.1)") : null),
-          // A value between two gaps has no line, so it gets a dot.
-          points: { show: false, size: 4, fill: () => this.theme.lines[line].color, filter: () => this.findIsolated(line + 1) },
-        }))],
-        hooks: { draw: [(self) => { this.fadeLastStep(self); queueMicrotask(() => this.showCursor()); }] },
-      }, this.data.columns, this.host);
+        this.data.columns,
+        this.host,
+      );
       this.listenToPointer(plot);
       return plot;
     }
 
     findIsolated(column) {
       const values = this.data.columns[column];
-      const found = [...values.keys()].filter((i) => values[i] !== null && (values[i - 1] ?? null) === null && (values[i + 1] ?? null) === null);
+      const found = [...values.keys()].filter(
+        (i) => values[i] !== null && (values[i - 1] ?? null) === null && (values[i + 1] ?? null) === null,
+      );
       return found.length ? found : null;
     }
 
-    isInProgress(time) { return this.kind === "count" && time + this.data.step > this.data.now; }
+    isInProgress(time) {
+      return this.kind === "count" && time + this.data.step > this.data.now;
+    }
 
     /* Fade the step whose counts are incomplete. */
     fadeLastStep(plot) {
@@ -222,11 +316,20 @@
       const { cells } = this.data.rows[index];
       const period = `${formatTime(time, "minute")}${this.data.step > MINUTE ? `–${formatTime(time + this.data.step, "clock")}` : ""}`;
       const title = `${period} ${times.isLocal() ? "local" : "UTC"}${this.isInProgress(time) ? ", so far" : ""}`;
-      this.tooltip.replaceChildren(create("div", { className: "meta" }, title), ...this.legend.flatMap((button, line) => {
-        if (this.hiddenLines.has(button.name)) return [];
-        const value = this.data.columns[line + 1][index] === null ? "No data" : cells[line + 1].textContent;
-        return create("div", {}, button.querySelector("svg").cloneNode(true), `${button.querySelector("span").textContent} `, create("b", {}, value));
-      }));
+      this.tooltip.replaceChildren(
+        create("div", { className: "meta" }, title),
+        ...this.legend.flatMap((button, line) => {
+          if (this.hiddenLines.has(button.name)) return [];
+          const value = this.data.columns[line + 1][index] === null ? "No data" : cells[line + 1].textContent;
+          return create(
+            "div",
+            {},
+            button.querySelector("svg").cloneNode(true),
+            `${button.querySelector("span").textContent} `,
+            create("b", {}, value),
+          );
+        }),
+      );
       const x = this.plot.over.offsetLeft + left;
       const width = this.tooltip.offsetWidth;
       this.tooltip.style.left = `${Math.max(0, x + 12 + width > this.host.clientWidth ? x - 12 - width : x + 12)}px`;
@@ -236,10 +339,18 @@
     listenToPointer(plot) {
       const { over } = plot;
       let start = null;
-      const position = (event) => Math.min(Math.max(event.clientX - over.getBoundingClientRect().left, 0), over.clientWidth);
+      const position = (event) =>
+        Math.min(Math.max(event.clientX - over.getBoundingClientRect().left, 0), over.clientWidth);
       const timeAt = (left) => this.times[plot.posToIdx(left)];
-      const select = (from, to) => plot.setSelect({ left: Math.min(from, to), width: Math.abs(to - from), top: 0, height: over.clientHeight }, false);
-      const endDrag = () => { start = null; select(0, 0); };
+      const select = (from, to) =>
+        plot.setSelect(
+          { left: Math.min(from, to), width: Math.abs(to - from), top: 0, height: over.clientHeight },
+          false,
+        );
+      const endDrag = () => {
+        start = null;
+        select(0, 0);
+      };
       const track = (event) => {
         setCursor({ chart: this, time: timeAt(position(event)) });
         if (start !== null) select(start, position(event));
@@ -257,8 +368,13 @@
         endDrag();
         if (ends[1] - ends[0] >= MIN_DRAG_PIXELS && timeAt(ends[0]) < timeAt(ends[1])) setZoom(ends.map(timeAt));
       });
-      over.addEventListener("pointercancel", () => { endDrag(); setCursor(null); });
-      over.addEventListener("pointerleave", (event) => { if (event.pointerType === "mouse") setCursor(null); });
+      over.addEventListener("pointercancel", () => {
+        endDrag();
+        setCursor(null);
+      });
+      over.addEventListener("pointerleave", (event) => {
+        if (event.pointerType === "mouse") setCursor(null);
+      });
       over.addEventListener("dblclick", () => setZoom(null));
     }
 
@@ -278,7 +394,7 @@
         setCursor({ chart: this, time: next });
         this.announcer.textContent = [...this.tooltip.children].map((line) => line.textContent).join(". ");
       } else if (event.key in factors) {
-        const scale = (length) => Math.max(Math.ceil(length * factors[event.key] / step), 1) * step;
+        const scale = (length) => Math.max(Math.ceil((length * factors[event.key]) / step), 1) * step;
         const range = [time - scale(time - from), time + scale(until - time)];
         setZoom(range[0] <= this.times[0] && range[1] >= this.times.at(-1) ? null : range);
       } else if (event.key === "0") setZoom(null);
@@ -304,17 +420,23 @@
 
   /* Shared state */
   let cursor = null;
-  const setCursor = (value) => { cursor = value; charts.forEach((chart) => chart.showCursor()); };
+  const setCursor = (value) => {
+    cursor = value;
+    charts.forEach((chart) => chart.showCursor());
+  };
   const setZoom = (range) => {
     zoom = range;
     history.replaceState(history.state, "", range ? `#zoom=${range.join("-")}` : location.pathname + location.search);
     charts.forEach((chart) => chart.render());
   };
-  const redraw = () => charts.filter((chart) => chart.plot).forEach((chart) => {
-    chart.renderRowTimes();
-    chart.readTheme();
-    chart.plot.redraw(true, true);
-  });
+  const redraw = () =>
+    charts
+      .filter((chart) => chart.plot)
+      .forEach((chart) => {
+        chart.renderRowTimes();
+        chart.readTheme();
+        chart.plot.redraw(true, true);
+      });
 
   charts.push(...[...document.querySelectorAll("[data-chart]")].map((panel) => new Chart(panel)));
   const update = () => charts.forEach((chart) => chart.update());

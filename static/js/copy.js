@@ -7,7 +7,8 @@
     for (const button of document.querySelectorAll(selector)) button.hidden = false;
   };
   const copy = async (button) => {
-    const text = button.dataset.copy || button.closest("[data-copy-scope]").querySelector("[data-copy-text]").textContent;
+    const text =
+      button.dataset.copy || button.closest("[data-copy-scope]").querySelector("[data-copy-text]").textContent;
     try {
       await navigator.clipboard.writeText(text);
       button.dataset.status = "copied";
@@ -23,8 +24,12 @@
   };
   const fold = (button) => {
     // The outermost level stays open, so that its keys remain visible.
-    button.closest(".json-viewer").querySelectorAll("details")
-      .forEach((details, index) => { details.open = index === 0 || button.dataset.fold === "expand"; });
+    button
+      .closest(".json-viewer")
+      .querySelectorAll("details")
+      .forEach((details, index) => {
+        details.open = index === 0 || button.dataset.fold === "expand";
+      });
   };
   document.addEventListener("click", (event) => {
     const button = event.target.closest("button:is([data-copy], [data-fold])");

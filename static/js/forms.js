@@ -17,11 +17,14 @@
     const { xhr, isError } = event.detail;
     if (!isPost(event) || !isError) return;
     // htmx ignores error responses. Show the console's own, but not those of a proxy.
-    const isOwnPage = xhr.getResponseHeader("Restante-Version") && xhr.getResponseHeader("Content-Type")?.startsWith("text/html");
+    const isOwnPage =
+      xhr.getResponseHeader("Restante-Version") && xhr.getResponseHeader("Content-Type")?.startsWith("text/html");
     if (isOwnPage) event.detail.shouldSwap = true;
     else showNoResponse();
   });
-  htmx.on("htmx:sendError", (event) => { if (isPost(event)) showNoResponse(); });
+  htmx.on("htmx:sendError", (event) => {
+    if (isPost(event)) showNoResponse();
+  });
   htmx.on("htmx:afterSwap", ({ target }) => {
     if (target.id !== "page") return;
     document.dispatchEvent(new Event("restante:swapped"));

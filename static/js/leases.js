@@ -3,7 +3,12 @@
 (() => {
   const deadlines = new WeakMap();
   const formatDuration = (seconds) => {
-    const units = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]];
+    const units = [
+      [86400, "d"],
+      [3600, "h"],
+      [60, "min"],
+      [1, "s"],
+    ];
     const first = units.findIndex(([size]) => seconds >= size);
     if (first < 0) return "0\u00a0s";
     const [size, unit] = units[first];

@@ -3,7 +3,9 @@
 "use strict";
 (() => {
   // Reload a page from the back-forward cache, because its session may have ended.
-  addEventListener("pageshow", (event) => { if (event.persisted) location.reload(); });
+  addEventListener("pageshow", (event) => {
+    if (event.persisted) location.reload();
+  });
   if (!document.getElementById("poll")) return;
 
   const TIMEOUT_MS = 15000;
@@ -18,10 +20,15 @@
   let restoreState;
 
   const hasEdits = (root) =>
-    all(root, "input, textarea").some((field) => field.matches("[type=checkbox], [type=radio]")
-      ? field.checked !== field.defaultChecked : field.value !== field.defaultValue) ||
-    all(root, "select").some((select) =>
-      select.selectedIndex > -1 && select[select.selectedIndex] !== (select.querySelector("[selected]") ?? select[0]));
+    all(root, "input, textarea").some((field) =>
+      field.matches("[type=checkbox], [type=radio]")
+        ? field.checked !== field.defaultChecked
+        : field.value !== field.defaultValue,
+    ) ||
+    all(root, "select").some(
+      (select) =>
+        select.selectedIndex > -1 && select[select.selectedIndex] !== (select.querySelector("[selected]") ?? select[0]),
+    );
 
   const IN_USE = [
     ":is(input:not([type=checkbox]), textarea, select):focus",
@@ -29,28 +36,43 @@
     // A click must not land on another row. On a touch screen, :hover stays after a tap.
     matchMedia("(hover: hover)").matches ? ":active, tbody :is(button, input):hover" : ":active",
   ].join();
-  const isInUse = (region) => hasEdits(region) || region.querySelector(IN_USE) !== null ||
+  const isInUse = (region) =>
+    hasEdits(region) ||
+    region.querySelector(IN_USE) !== null ||
     (!getSelection().isCollapsed && getSelection().containsNode(region, true));
 
   /* Name each element by its row and its position there, so that it is found after rows have moved. */
   const nameElements = (region) => {
     const counts = new Map();
-    return all(region, "a, button, input, details, summary, div, pre, ol, [tabindex]").concat(region).map((element) => {
-      const row = element.closest("[data-row], tr");
-      const label = element.matches("button") ? element.textContent : element.getAttribute("href");
-      const name = [row?.dataset.row ?? row?.querySelector("a")?.href, element.tagName, element.id, label].join();
-      counts.set(name, (counts.get(name) ?? 0) + 1);
-      return [`${name},${counts.get(name)}`, element];
-    });
+    return all(region, "a, button, input, details, summary, div, pre, ol, [tabindex]")
+      .concat(region)
+      .map((element) => {
+        const row = element.closest("[data-row], tr");
+        const label = element.matches("button") ? element.textContent : element.getAttribute("href");
+        const name = [row?.dataset.row ?? row?.querySelector("a")?.href, element.tagName, element.id, label].join();
+        counts.set(name, (counts.get(name) ?? 0) + 1);
+        return [`${name},${counts.get(name)}`, element];
+      });
   };
 
   /* Return a function that gives a region's replacement the same open details, scroll and focus. */
   const saveState = (region) => {
-    const states = new Map(nameElements(region).map(([name, element]) => [name, {
-      open: element.open, left: element.scrollLeft, top: element.scrollTop, focus: element === document.activeElement,
-    }]));
+    const states = new Map(
+      nameElements(region).map(([name, element]) => [
+        name,
+        {
+          open: element.open,
+          left: element.scrollLeft,
+          top: element.scrollTop,
+          focus: element === document.activeElement,
+        },
+      ]),
+    );
     return () => {
-      const pairs = nameElements(document.getElementById(region.id)).map(([name, element]) => [element, states.get(name) ?? {}]);
+      const pairs = nameElements(document.getElementById(region.id)).map(([name, element]) => [
+        element,
+        states.get(name) ?? {},
+      ]);
       for (const [element, { open }] of pairs) if (open !== undefined) element.open = open;
       for (const [element, { left, top, focus }] of pairs) {
         if (left || top) element.scrollTo(left, top);
@@ -109,7 +131,15 @@
     if (!isPoll(event)) return;
     const { status } = event.detail.xhr;
     isStopped = status === 403; // Each denied request is written to the audit log.
-    showStatus({ 200: isPaused ? "paused" : "live", 204: "unavailable", 401: "signed-out", 403: "unavailable", 404: "unavailable" }[status] ?? "offline");
+    showStatus(
+      {
+        200: isPaused ? "paused" : "live",
+        204: "unavailable",
+        401: "signed-out",
+        403: "unavailable",
+        404: "unavailable",
+      }[status] ?? "offline",
+    );
   });
   document.addEventListener("DOMContentLoaded", () => showStatus("live"));
 })();

@@ -23,12 +23,19 @@
     input.setAttribute("aria-expanded", open);
     activate(null);
   };
-  const cancel = () => { clearTimeout(timer); pending?.abort(); };
+  const cancel = () => {
+    clearTimeout(timer);
+    pending?.abort();
+  };
   const load = async () => {
     pending = new AbortController();
     try {
       const url = `${list.dataset.url}?${new URLSearchParams({ q: input.value })}`;
-      const response = await fetch(url, { signal: pending.signal, redirect: "error", headers: { "HX-Request": "true" } });
+      const response = await fetch(url, {
+        signal: pending.signal,
+        redirect: "error",
+        headers: { "HX-Request": "true" },
+      });
       if (!response.ok) return setOpen(false);
       list.innerHTML = await response.text(); // The server has escaped it.
       status.textContent = `Suggestions: ${options().length - 1}`;
@@ -38,7 +45,11 @@
     }
   };
 
-  for (const [name, value] of Object.entries({ role: "combobox", "aria-autocomplete": "list", "aria-controls": list.id })) {
+  for (const [name, value] of Object.entries({
+    role: "combobox",
+    "aria-autocomplete": "list",
+    "aria-controls": list.id,
+  })) {
     input.setAttribute(name, value);
   }
   setOpen(false);
@@ -54,11 +65,16 @@
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
     if (step) activate(all.at((all.indexOf(activeOption()) + step) % all.length));
     else if (event.key === "Enter" && activeOption()) activeOption().click();
-    else if (event.key === "Escape") { cancel(); setOpen(false); }
-    else return;
+    else if (event.key === "Escape") {
+      cancel();
+      setOpen(false);
+    } else return;
     event.preventDefault();
     event.stopPropagation();
   });
-  input.addEventListener("blur", () => { cancel(); setOpen(false); });
+  input.addEventListener("blur", () => {
+    cancel();
+    setOpen(false);
+  });
   list.addEventListener("mousedown", (event) => event.preventDefault()); // Keep the focus in the box.
 })();

@@ -12,11 +12,16 @@
         all.checked = count > 0 && count === boxes.length;
         all.indeterminate = count > 0 && count < boxes.length;
       }
-      form.querySelectorAll(".selection-bar > button").forEach((button) => { button.disabled = !count; });
+      form.querySelectorAll(".selection-bar > button").forEach((button) => {
+        button.disabled = !count;
+      });
     }
   };
   document.addEventListener("change", ({ target }) => {
-    if (target.matches("[data-select-all]")) rowBoxes(target.form).forEach((box) => { box.checked = target.checked; });
+    if (target.matches("[data-select-all]"))
+      rowBoxes(target.form).forEach((box) => {
+        box.checked = target.checked;
+      });
     if (target.matches(".pick")) render();
   });
   document.addEventListener("restante:swapped", render);

@@ -13,9 +13,12 @@
     button.addEventListener("click", () => dialog.showModal());
   }
   const click = (selector) => document.querySelector(selector)?.click();
-  const firstPage = () => [...document.querySelectorAll("main .pager a, main footer a")]
-    .find((link) => /^(First|Newest)( page)?$/.test(link.textContent.trim()))?.click(); // Lists have no "previous page" link.
-  const listRows = () => [...document.querySelectorAll("main tbody tr, main [data-row]")].filter((row) => row.querySelector("a[href]"));
+  const firstPage = () =>
+    [...document.querySelectorAll("main .pager a, main footer a")]
+      .find((link) => /^(First|Newest)( page)?$/.test(link.textContent.trim()))
+      ?.click(); // Lists have no "previous page" link.
+  const listRows = () =>
+    [...document.querySelectorAll("main tbody tr, main [data-row]")].filter((row) => row.querySelector("a[href]"));
   const currentRow = () => document.activeElement.closest("tr, [data-row]");
   const moveFocus = (offset) => {
     const all = listRows();
@@ -37,22 +40,37 @@
   let prefixPressedAt = 0;
   document.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || dialog.open) return;
-    const typing = event.target.closest?.("input:not([type=checkbox], [type=radio]), textarea, select, [contenteditable]");
+    const typing = event.target.closest?.(
+      "input:not([type=checkbox], [type=radio]), textarea, select, [contenteditable]",
+    );
     if (event.key === "Escape") {
-      const open = document.activeElement.closest("details[open]:not(.menu)") || document.querySelector("details.confirm[open]");
+      const open =
+        document.activeElement.closest("details[open]:not(.menu)") || document.querySelector("details.confirm[open]");
       if (typing && !open) typing.blur();
-      if (open) { open.open = false; open.querySelector("summary").focus(); }
+      if (open) {
+        open.open = false;
+        open.querySelector("summary").focus();
+      }
       return;
     }
     if (typing || !enabled()) return;
     if (Date.now() - prefixPressedAt < 1500) {
       prefixPressedAt = 0;
       const link = document.querySelector(`#main-nav [data-key="${CSS.escape(event.key)}"]`);
-      if (link) { event.preventDefault(); link.click(); }
+      if (link) {
+        event.preventDefault();
+        link.click();
+      }
       return;
     }
-    if (event.key === "g") { prefixPressedAt = Date.now(); return; }
+    if (event.key === "g") {
+      prefixPressedAt = Date.now();
+      return;
+    }
     const action = Object.hasOwn(SHORTCUTS, event.key) ? SHORTCUTS[event.key] : null;
-    if (action) { event.preventDefault(); action(); }
+    if (action) {
+      event.preventDefault();
+      action();
+    }
   });
 })();

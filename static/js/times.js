@@ -11,16 +11,40 @@
     return `UTC${minutes < 0 ? "−" : "+"}${Math.floor(size / 60)}${size % 60 ? `:${pad(size % 60)}` : ""}`;
   };
   const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
-  const dateParts = (instant, utc) => utc
-    ? [instant.getUTCFullYear(), instant.getUTCDate(), MONTHS[instant.getUTCMonth()], instant.getUTCHours(), instant.getUTCMinutes(), instant.getUTCSeconds()]
-    : [instant.getFullYear(), instant.getDate(), MONTHS[instant.getMonth()], instant.getHours(), instant.getMinutes(), instant.getSeconds()];
+  const dateParts = (instant, utc) =>
+    utc
+      ? [
+          instant.getUTCFullYear(),
+          instant.getUTCDate(),
+          MONTHS[instant.getUTCMonth()],
+          instant.getUTCHours(),
+          instant.getUTCMinutes(),
+          instant.getUTCSeconds(),
+        ]
+      : [
+          instant.getFullYear(),
+          instant.getDate(),
+          MONTHS[instant.getMonth()],
+          instant.getHours(),
+          instant.getMinutes(),
+          instant.getSeconds(),
+        ];
   const formatTime = (instant, format, utc) => {
     const [year, day, name, hours, minutes, second] = dateParts(instant, utc);
     const short = `${pad(hours)}:${pad(minutes)}`;
     const seconds = `${short}:${pad(second)}`;
     const precise = `${seconds}.${String(instant.getMilliseconds()).padStart(3, "0")}`;
     const date = `${day} ${name} ${year}`;
-    const formats = { clock: short, seconds, precise, date, day: `${day} ${name}`, minute: `${day} ${name} ${short}`, full: `${date} ${seconds}`, exact: `${date} ${precise}` };
+    const formats = {
+      clock: short,
+      seconds,
+      precise,
+      date,
+      day: `${day} ${name}`,
+      minute: `${day} ${name} ${short}`,
+      full: `${date} ${seconds}`,
+      exact: `${date} ${precise}`,
+    };
     return formats[format] ?? `${day}\u00a0${name}, ${short}\u00a0${utc ? "UTC" : formatOffset(instant)}`;
   };
   const render = () => {
@@ -40,7 +64,10 @@
     localStorage.setItem(STORAGE_KEY, value);
     document.dispatchEvent(new Event("restante:render-times"));
   };
-  window.restanteTimes = { isLocal: useLocalTime, format: (instant, format) => formatTime(instant, format, !useLocalTime()) };
+  window.restanteTimes = {
+    isLocal: useLocalTime,
+    format: (instant, format) => formatTime(instant, format, !useLocalTime()),
+  };
   for (const element of switches) {
     element.addEventListener("click", (event) => {
       const button = event.target.closest("button");

@@ -5,7 +5,7 @@
  * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
  * prefetch.js decides how many events to claim, and outage.js pauses the claims after a handler reports an outage.
  */
-import { NotificationListener, SharedStream } from "./stream.js";
+
 import { DowntimeLog } from "./downtime.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
@@ -16,6 +16,7 @@ import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
+import { NotificationListener, SharedStream } from "./stream.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { PollSchedule, SCOPE_RETRY_SECONDS, uniform } from "./timing.js";
 
@@ -168,7 +169,7 @@ export class Worker {
   }
 
   async #claimLoop() {
-    for (let free, limit = 0; (free = await this.#waitForFreeSlots());) {
+    for (let free, limit = 0; (free = await this.#waitForFreeSlots()); ) {
       limit = Math.max(limit, free); // A retry may return the events of the claim that failed.
       // An empty claim proves that the inbox is empty only if the worker held no event. Settling an event can make the
       // next event of its ordering key claimable.
@@ -678,7 +679,8 @@ class Fetcher {
     const { clock, consumer, leases, log, options } = this.#worker;
     const isOverdue = this.#pendingClaimId !== null && clock.now() >= this.#pendingSince + options.leaseSeconds;
     if (isOverdue) this.lapsedClaims.add(this.#pendingClaimId);
-    const resume = (claimId, failed) => client.leases.resume(claimId, {}, { consumer, failed, running: leases.listRunning(claimId) });
+    const resume = (claimId, failed) =>
+      client.leases.resume(claimId, {}, { consumer, failed, running: leases.listRunning(claimId) });
     for (const [delivery, failure] of this.lateFailures) {
       await resume(delivery.claimId, { [delivery.event.event_id]: failure }).catch((error) => {
         if (!errors.isContentError(error)) throw error;

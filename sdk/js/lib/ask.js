@@ -25,7 +25,12 @@ export function getDeliveryReport(event) {
 }
 
 /** Implement Client.ask(), which types/client.d.ts documents. */
-export function ask(client, to, payload, { timeout, signal, requirePerson, idempotencyKey = randomId(), ...fields } = {}) {
+export function ask(
+  client,
+  to,
+  payload,
+  { timeout, signal, requirePerson, idempotencyKey = randomId(), ...fields } = {},
+) {
   if (typeof to !== "string" && typeof to?.capability !== "string") {
     throw new errors.ConfigurationError("The first argument must be an agent's name, or { capability }.");
   }
@@ -36,7 +41,9 @@ export function ask(client, to, payload, { timeout, signal, requirePerson, idemp
   const waiter = new Waiter(client, { timeout, signal, requirePerson });
   return waiter.run(async () => {
     if (typeof to !== "string") {
-      const assignment = await waiter.send((sender) => sender.assignments.create(payload, { idempotencyKey, ...fields, ...to }));
+      const assignment = await waiter.send((sender) =>
+        sender.assignments.create(payload, { idempotencyKey, ...fields, ...to }),
+      );
       return waiter.follow(assignment, assignment.project);
     }
     const question = toQuestion({ ...fields, to, payload });
@@ -155,7 +162,10 @@ class Waiter {
     const status = latest.state ?? latest.status;
     if (status === "completed") return this.#readResult(latest);
     if (latest.type === "work_assignment" && latest.correlation_id) {
-      return this.follow({ assignment_id: latest.correlation_id, state: "assigned", event_id: latest.event_id }, project);
+      return this.follow(
+        { assignment_id: latest.correlation_id, state: "assigned", event_id: latest.event_id },
+        project,
+      );
     }
     throw new errors.AskFailed(status, describeFailure(latest), getIds(latest));
   }

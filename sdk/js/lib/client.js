@@ -1,13 +1,22 @@
 /** The API client and its main calls. resources.js has the others, and types/client.d.ts documents them all. */
 import { ask, waitForResult } from "./ask.js";
-import { checkOverrides, ClientCore } from "./core.js";
+import { ClientCore, checkOverrides } from "./core.js";
 import { isObject, randomId } from "./encoding.js";
 import { ConfigurationError, StaleClaim } from "./errors.js";
 import { parseBody } from "./http.js";
 import { readLeaseArguments, toBatchFields, toProgress } from "./lease_arguments.js";
 import { toFields } from "./options.js";
 import { addEventFields, toMessage, toRelease } from "./publication.js";
-import { asList, isReplayed, joinScopes, parseResults, publishScope, segment, withCause, withQuestions } from "./requests.js";
+import {
+  asList,
+  isReplayed,
+  joinScopes,
+  parseResults,
+  publishScope,
+  segment,
+  withCause,
+  withQuestions,
+} from "./requests.js";
 import * as resources from "./resources.js";
 import { NotificationStream } from "./stream.js";
 
@@ -46,7 +55,11 @@ export class Client {
   async publishMany(publications, options) {
     if (!Array.isArray(publications)) throw new ConfigurationError("publishMany takes an array of publications.");
     const { idempotency_key: key, ...shared } = toFields(options);
-    return sendPublish(this.core, publications.map((item) => toMessage({ ...item, ...shared })), key);
+    return sendPublish(
+      this.core,
+      publications.map((item) => toMessage({ ...item, ...shared })),
+      key,
+    );
   }
 
   async ask(to, payload, options) {
@@ -116,7 +129,8 @@ function sendLease(core, operation, { event_id: eventId, ...body }, options = {}
  * settle a generation, so an earlier attempt succeeded and its response was lost.
  */
 const recoverLostResponse = (eventId, reason, status) => (error) => {
-  if (error instanceof StaleClaim && error.retried && error.reason === reason) return { event_id: eventId, status, not_before: null };
+  if (error instanceof StaleClaim && error.retried && error.reason === reason)
+    return { event_id: eventId, status, not_before: null };
   throw error;
 };
 

@@ -115,8 +115,7 @@ export class ClientCore {
     this.requireCredentials();
     if (this.agentId) return `/api/v1/agents/${this.agentId}`;
     throw new errors.ConfigurationError(
-      `${this.credentials.principalId} has no inbox. ` +
-        "Use an agent's credentials, or pass the agentId option.",
+      `${this.credentials.principalId} has no inbox. ` + "Use an agent's credentials, or pass the agentId option.",
     );
   }
 

@@ -16,7 +16,8 @@ export function shortenError(message, limit) {
   const share = Math.floor(limit / 5);
   const at = findException(text);
   const gap = text.includes("\n") ? `\n${TRUNCATED}\n` : TRUNCATED;
-  const before = at <= 2 * share ? text.slice(0, at) : firstLines(text, share) + gap + lastLines(text.slice(0, at), share);
+  const before =
+    at <= 2 * share ? text.slice(0, at) : firstLines(text, share) + gap + lastLines(text.slice(0, at), share);
   if (before.length + text.length - at <= limit) return before + text.slice(at);
   const kept = before + firstLines(text.slice(at), 2 * share) + gap;
   return kept + lastLines(text, limit - kept.length);

@@ -146,7 +146,9 @@ export class TurnConflict extends Conflict {
   get isStale() {
     // A release also fails if its question cannot be published.
     const hasEnded = (problem) => !problem?.type || /(stale-claim|not-found)$/.test(problem.type);
-    return this.failures.some(({ part, problem }) => ["ack", "reject"].includes(part) || (part === "release" && hasEnded(problem)));
+    return this.failures.some(
+      ({ part, problem }) => ["ack", "reject"].includes(part) || (part === "release" && hasEnded(problem)),
+    );
   }
 }
 

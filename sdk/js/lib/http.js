@@ -200,8 +200,7 @@ export function errorFromProblem(fields, { status, requestId, retryAfterSeconds 
 }
 
 function errorClassForStatus(status, fields) {
-  if (status === 410 && !("head" in fields))
-    return "memory_revision" in fields ? errors.RevisionGone : errors.ApiError;
+  if (status === 410 && !("head" in fields)) return "memory_revision" in fields ? errors.RevisionGone : errors.ApiError;
   return ERROR_BY_STATUS[status] ?? (status >= 500 ? errors.ServerError : errors.ApiError);
 }
 

@@ -49,4 +49,5 @@ export function stringifyJson(value) {
 }
 
 /** Return the result of a value's toJSON method, if it has one. The one that applications add to BigInt is ignored. */
-export const applyToJson = (value) => (typeof value !== "bigint" && typeof value?.toJSON === "function" ? value.toJSON() : value);
+export const applyToJson = (value) =>
+  typeof value !== "bigint" && typeof value?.toJSON === "function" ? value.toJSON() : value;

@@ -29,7 +29,11 @@ function checkRun(report) {
     const [type, isValid] = RUN_FIELDS[name];
     if (!isValid(value)) throw new errors.ConfigurationError(`run.${name} must be ${type}.`);
     if (isText(value)) run[name] = cut(value, 200) || undefined;
-    if (Array.isArray(value)) run[name] = value.filter(Boolean).slice(0, 20).map((tool) => cut(tool, 100));
+    if (Array.isArray(value))
+      run[name] = value
+        .filter(Boolean)
+        .slice(0, 20)
+        .map((tool) => cut(tool, 100));
   }
   return omitNulls(run);
 }
@@ -313,13 +317,17 @@ export class LeaseRenewer {
   /** Get back the leases of one claim, and stop the handlers that get none. */
   async #resume(claimId) {
     const worker = this.#worker;
-    const listHeld = () => this.#activeLeases().flatMap(({ delivery }) => (delivery.claimId === claimId ? [delivery] : []));
+    const listHeld = () =>
+      this.#activeLeases().flatMap(({ delivery }) => (delivery.claimId === claimId ? [delivery] : []));
     const generations = Object.fromEntries(listHeld().map(({ event, generation }) => [event.event_id, generation]));
     const options = { consumer: worker.consumer, leaseSeconds: worker.options.leaseSeconds };
     const sentAt = worker.clock.now();
     let claim;
     try {
-      claim = await this.#client.leases.resume(claimId, generations, { ...options, running: this.listRunning(claimId) });
+      claim = await this.#client.leases.resume(claimId, generations, {
+        ...options,
+        running: this.listRunning(claimId),
+      });
     } catch (error) {
       return this.#onFailure(error, listHeld(), sentAt);
     }
@@ -330,7 +338,9 @@ export class LeaseRenewer {
       if (event) this.#continueUnder(delivery, event, claim);
       // During a claim, it may be this worker that has taken the event.
       else if (!worker.isClaiming) {
-        worker.log.warn(`The lease cannot be resumed, because the event has ended or has another holder event_id=${id}`);
+        worker.log.warn(
+          `The lease cannot be resumed, because the event has ended or has another holder event_id=${id}`,
+        );
         delivery.stop("lease_lost");
       }
     }
@@ -358,7 +368,9 @@ export class LeaseRenewer {
     } catch (error) {
       if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) this.planResumption(delivery);
       else if (errors.isContentError(error)) {
-        this.#worker.log.warn(`The server rejected the progress report event_id=${event.event_id} error=${error.message}`);
+        this.#worker.log.warn(
+          `The server rejected the progress report event_id=${event.event_id} error=${error.message}`,
+        );
         Object.assign(delivery, { unsentProgress: null, sentRun: run });
       } else this.#onFailure(error, [delivery], sentAt);
     }
@@ -422,7 +434,8 @@ export class LeaseRenewer {
     } else {
       const isDowntime = worker.downtime.recordFailure(error);
       if (!isDowntime) worker.log.warn(`Renewal failed count=${deliveries.length} error=${error.message}`);
-      givesUp = !errors.isTransientError(error) || now - this.#failingSince >= (worker.options.giveUpSeconds ?? Infinity);
+      givesUp =
+        !errors.isTransientError(error) || now - this.#failingSince >= (worker.options.giveUpSeconds ?? Infinity);
     }
     if (givesUp && deliveries.every(({ leaseDeadline }) => leaseDeadline <= now)) worker.fail(error);
     worker.notify();

@@ -50,7 +50,10 @@ class StopSignals {
  * to any other listener, so they are not the application's own.
  */
 function countExitObservers() {
-  const emitters = [Reflect.get(process, "__signal_exit_emitter__"), Reflect.get(globalThis, Symbol.for("signal-exit emitter"))];
+  const emitters = [
+    Reflect.get(process, "__signal_exit_emitter__"),
+    Reflect.get(globalThis, Symbol.for("signal-exit emitter")),
+  ];
   return emitters.reduce((sum, emitter) => sum + (emitter?.count ?? 0), 0);
 }
 

@@ -82,7 +82,7 @@ export class FileState {
     } catch (error) {
       throw new ConfigurationError(
         `Cannot use the state directory ${directory} (${error.message}). ` +
- "Set RESTANTE_STATE_DIR or the stateDir option to a writable directory.",
+          "Set RESTANTE_STATE_DIR or the stateDir option to a writable directory.",
         { cause: error },
       );
     }
@@ -231,7 +231,7 @@ export class FileState {
     }
     // Read in chunks, because the whole file can exceed the longest possible string.
     let partialLine = Buffer.alloc(0);
-    for (let position = this.#bytesRead; position < file.size;) {
+    for (let position = this.#bytesRead; position < file.size; ) {
       const chunk = Buffer.allocUnsafe(Math.min(Number(file.size) - position, READ_CHUNK_BYTES));
       const bytesRead = readSync(this.#record.fd, chunk, 0, chunk.length, position);
       if (!bytesRead) return;

@@ -6,7 +6,8 @@ import { ConfigurationError } from "./errors.js";
 const DATA_FIELDS = ["payload", "result", "progress", "value", "headers"];
 
 /** Return the options that are not undefined, so that the others keep their defaults. */
-export const omitUndefined = (options) => Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+export const omitUndefined = (options) =>
+  Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
 
 export const toSnakeCase = (name) => name.replace(/[A-Z]/g, "_$&").toLowerCase();
 
@@ -15,7 +16,9 @@ export function toWire(options = {}) {
   if (Array.isArray(options)) return options.map(toWire);
   if (!isObject(options) || options.toJSON) return options;
   const fields = Object.entries(omitUndefined(options));
-  return Object.fromEntries(fields.map(([name, value]) => [toSnakeCase(name), DATA_FIELDS.includes(name) ? value : toWire(value)]));
+  return Object.fromEntries(
+    fields.map(([name, value]) => [toSnakeCase(name), DATA_FIELDS.includes(name) ? value : toWire(value)]),
+  );
 }
 
 /** Return a request body or a query for `options`. The server rejects the fields that it does not know. */
@@ -36,5 +39,7 @@ export function checkNames(subject, names, options = {}) {
 export function checkRange(name, value, min, max = Infinity) {
   if (typeof value === "number" && value >= min && value <= max) return;
   const range = max === Infinity ? `of at least ${min}` : `between ${min} and ${max}`;
-  throw new ConfigurationError(`${name} must be a number ${range}, but it is ${typeof value === "string" ? `"${value}"` : value}.`);
+  throw new ConfigurationError(
+    `${name} must be a number ${range}, but it is ${typeof value === "string" ? `"${value}"` : value}.`,
+  );
 }

@@ -19,7 +19,9 @@ export const platform = {
   /** Return the fetch function for an origin. A browser applies its own proxy settings. */
   createFetch(_origin, { proxy, caFile }) {
     if (proxy || caFile) {
-      throw new ConfigurationError("The proxy and caFile options need Node.js. Use this runtime's own settings instead.");
+      throw new ConfigurationError(
+        "The proxy and caFile options need Node.js. Use this runtime's own settings instead.",
+      );
     }
     return (...args) => globalThis.fetch(...args);
   },

@@ -37,7 +37,8 @@ export class Receiver {
     this.#options = { ...HANDLER_OPTIONS, ...omitUndefined(checkNames("Receiver", OPTIONS, options)) };
     checkHandler(handler, this.#options);
     const { secrets, jwks, client, log } = this.#options;
-    if (client && !client.core) throw new errors.ConfigurationError("client is not a Client. Pass new Client(), or omit it.");
+    if (client && !client.core)
+      throw new errors.ConfigurationError("client is not a Client. Pass new Client(), or omit it.");
     this.#handler = handler;
     this.#verifier = new Verifier({ secrets, jwks });
     this.#client = client;
@@ -54,7 +55,11 @@ export class Receiver {
   handleNode = async (request, response) => {
     // Express shortens `url` in a router. The signature does not cover the scheme.
     const url = replaceOrigin(request.originalUrl ?? request.url, `https://${request.headers.host}`);
-    const { status, headers = {}, body } = await this.#respond(request.method, url, request.headers, readNodeChunks(request));
+    const {
+      status,
+      headers = {},
+      body,
+    } = await this.#respond(request.method, url, request.headers, readNodeChunks(request));
     response.writeHead(status, headers);
     response.end(body);
   };
@@ -96,7 +101,9 @@ export class Receiver {
   /** Return the handler's outcome, or null if it has stopped. */
   async #callHandler(delivery) {
     const timer = setTimeout(() => {
-      this.#log.warn(`The handler reached the callback's timeout event_id=${delivery.event.event_id}. Increase timeoutSeconds.`);
+      this.#log.warn(
+        `The handler reached the callback's timeout event_id=${delivery.event.event_id}. Increase timeoutSeconds.`,
+      );
       delivery.stop("timeout");
     }, delivery.leaseRemainingMs);
     try {
@@ -123,7 +130,10 @@ export class Receiver {
       return null;
     } catch (error) {
       if (settle.isTemporary(error) || !(error instanceof errors.RestanteError)) {
-        return settle.buildOutageRelease(`The receiver could not send the handler's ${name}: ${error}`, error?.retryAfterSeconds);
+        return settle.buildOutageRelease(
+          `The receiver could not send the handler's ${name}: ${error}`,
+          error?.retryAfterSeconds,
+        );
       }
       // The sender can read a failure, so only the log has the details.
       this.#log.warn(`Settling failed event_id=${event.event_id} error=${error.message}`);
@@ -141,7 +151,8 @@ export class Receiver {
     const operation = settle.operationOf(outcome);
     const fields = toFields({ ...outcome, run, progress });
     const headers = { ...JSON_HEADERS, [OUTCOME_HEADER]: outcome.outage ? "outage" : operation };
-    if (!outcome.outage) return { status: outcome.error ? 422 : STATUSES[operation], headers, body: stringifyJson(fields) };
+    if (!outcome.outage)
+      return { status: outcome.error ? 422 : STATUSES[operation], headers, body: stringifyJson(fields) };
     this.#log.warn(`Reporting an outage event_id=${event.event_id} reason=${outcome.outage.reason}`);
     const { delay_seconds: seconds, ...others } = fields;
     if (seconds) headers["retry-after"] = String(Math.ceil(seconds));
@@ -161,7 +172,8 @@ const hasLeaseEnded = (error) =>
   error instanceof errors.StaleClaim || error.failures?.some(({ problem }) => problem?.type?.endsWith("stale-claim"));
 
 /** Return the seconds for which the server waits for the response. */
-const readTimeout = ({ "restante-timeout": text }) => (/^[0-9]{1,3}$/.test(text) ? Number(text) : DEFAULT_TIMEOUT_SECONDS);
+const readTimeout = ({ "restante-timeout": text }) =>
+  /^[0-9]{1,3}$/.test(text) ? Number(text) : DEFAULT_TIMEOUT_SECONDS;
 
 /** Return `origin` with the path and the query of `url`, which may be relative. */
 const replaceOrigin = (url, origin) => origin.replace(/\/$/, "") + url.replace(ORIGIN, "");

@@ -7,7 +7,8 @@ import { checkNames, toFields } from "./options.js";
 import { toMessage, toPublication } from "./publication.js";
 import * as requests from "./requests.js";
 
-const { asList, DEFAULT_PROJECT, fillIn, joinScopes, listAll, namedScope, projectScope, publishScope, segment } = requests;
+const { asList, DEFAULT_PROJECT, fillIn, joinScopes, listAll, namedScope, projectScope, publishScope, segment } =
+  requests;
 
 const eventPath = (eventId) => `/api/v1/events/${segment(eventId, "event_id")}`;
 const assignmentPath = (assignmentId) => `/api/v1/assignments/${segment(assignmentId, "assignment_id")}`;
@@ -35,7 +36,8 @@ export const inbox = (core) => ({
 });
 
 export const leases = (core, client) => ({
-  list: async (query) => asList({ events: await listAll(core, `${core.agentPath}/inbox/claims`, "events", { query }) }, "events"),
+  list: async (query) =>
+    asList({ events: await listAll(core, `${core.agentPath}/inbox/claims`, "events", { query }) }, "events"),
   releaseAll: async (options) => core.json("POST", `${core.agentPath}/inbox/release`, { body: toFields(options) }),
   async resume(claimId, held = {}, { running, failed, ...options } = {}) {
     const events = Object.entries(held).map(([eventId, claimGeneration]) => ({ eventId, claimGeneration }));
@@ -43,7 +45,11 @@ export const leases = (core, client) => ({
     return client.claim({ ...options, claimId, resume: { claimId, events, running, failed: failures } });
   },
   async settle(settlements) {
-    const { results } = await core.json("POST", `${core.agentPath}/inbox/settle`, requests.withQuestions(toBatchFields(settlements)));
+    const { results } = await core.json(
+      "POST",
+      `${core.agentPath}/inbox/settle`,
+      requests.withQuestions(toBatchFields(settlements)),
+    );
     return requests.parseResults(results);
   },
   async turn(parts, options) {
@@ -78,7 +84,10 @@ export const assignments = (core) => ({
   },
   get: async (assignmentId, options) => getOutcome(core, assignmentPath(assignmentId), "assignment_id", options),
   cancel: async (assignmentId, { reason, ...options } = {}) =>
-    requestInProject(core, "POST", `${assignmentPath(assignmentId)}/cancel`, options, { body: { reason }, expects: "assignment_id" }),
+    requestInProject(core, "POST", `${assignmentPath(assignmentId)}/cancel`, options, {
+      body: { reason },
+      expects: "assignment_id",
+    }),
 });
 
 export const rooms = (core) => ({
@@ -125,13 +134,21 @@ export const schedules = (core) => ({
   pause: (scheduleId, options) => requestSchedule(core, "PATCH", scheduleId, options, { paused: true }),
   resume: (scheduleId, options) => requestSchedule(core, "PATCH", scheduleId, options, { paused: false }),
   delete: (scheduleId, options) =>
-    requestSchedule(core, "DELETE", scheduleId, options).catch(recoverDeletion({ schedule_id: scheduleId, deleted: true })),
+    requestSchedule(core, "DELETE", scheduleId, options).catch(
+      recoverDeletion({ schedule_id: scheduleId, deleted: true }),
+    ),
 });
 
 export const callbacks = (core) => ({
   async create(url, secret, options) {
     const body = { ...toFields(options), url, secret };
-    return create(core, `${core.agentPath}/callbacks`, body, "callback_id", joinScopes([body.projects].flat().map(callbackScope)) || null);
+    return create(
+      core,
+      `${core.agentPath}/callbacks`,
+      body,
+      "callback_id",
+      joinScopes([body.projects].flat().map(callbackScope)) || null,
+    );
   },
   list: async ({ project, ...query } = {}) =>
     listAll(core, `${core.agentPath}/callbacks`, "callbacks", { query, scope: callbackScope(project) }),
@@ -162,7 +179,8 @@ async function readPage(core, query, etag) {
 }
 
 /** Return one page, whose items are in the field `name`. */
-const readList = async (core, path, name, query) => asList(await core.json("GET", path, { query, expects: name }), name);
+const readList = async (core, path, name, query) =>
+  asList(await core.json("GET", path, { query, expects: name }), name);
 
 /** Return the token scope for a turn that settles events of `projects`, or null if the default token will do. */
 function turnScope({ memory = [], publish = [] }, projects) {
@@ -221,7 +239,12 @@ function toMemoryWrite(write) {
 
 async function writeMemory(core, method, key, body, options) {
   const names = ["project", "ifVersion", "agentId", "notify"];
-  const { project = core.eventProject, ifVersion: version, agentId, notify } = checkNames("A memory write", names, options);
+  const {
+    project = core.eventProject,
+    ifVersion: version,
+    agentId,
+    notify,
+  } = checkNames("A memory write", names, options);
   const isOwnMemory = ["me", core.credentials.principalId].includes(agentId ?? core.agentId);
   const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
   return core.json(method, memoryPath(core, project, key, agentId), {
@@ -230,7 +253,9 @@ async function writeMemory(core, method, key, body, options) {
     headers: version === undefined ? {} : condition,
     expects: "version",
     // The response includes the value only if the token may read it.
-    scope: isOwnMemory ? `${projectScope(project, "memory")} ${projectScope(project, "read")}?` : projectScope(project, "peer_memory"),
+    scope: isOwnMemory
+      ? `${projectScope(project, "memory")} ${projectScope(project, "read")}?`
+      : projectScope(project, "peer_memory"),
   });
 }
 

@@ -2,7 +2,7 @@
  * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
  * from what a handler returned or threw, and the Settler sends it to the server, in a batch if possible.
  */
-import { fillIn, parseResults } from "./requests.js";
+
 import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import { shortenError, TRUNCATED } from "./error_text.js";
 import * as errors from "./errors.js";
@@ -11,6 +11,7 @@ import { PROXY_LIMIT } from "./http.js";
 import { checkNames, toFields } from "./options.js";
 import { platform } from "./platform.js";
 import { toPublication, toQuestion } from "./publication.js";
+import { fillIn, parseResults } from "./requests.js";
 import { retryDelay } from "./timing.js";
 
 /** How long an outcome waits for a claim to carry it. This leaves time to send it within 100 ms. */
@@ -112,7 +113,8 @@ export class Outage extends errors.RestanteError {
 const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 
 /** Return the API operation for an outcome, or undefined for any other value. */
-export const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
+export const operationOf = (value) =>
+  Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
 
 /** Return a value that a handler returned or threw, with `Reject` read as `new Reject()`. */
 const instantiateOutcome = (value) =>
@@ -133,7 +135,10 @@ const OPTION_TYPES = {
   outcome: ["a string", (value) => typeof value === "string"],
   reference: ["a string or a number", (value) => ["string", "number", "bigint"].includes(typeof value)],
   ack: ["a result or an Ack", (value) => isResultOrAck(instantiateOutcome(value))],
-  release: ["a Release, an Ask, an AttemptFailed or an Outage", (value) => value instanceof Release || isFailure(value)],
+  release: [
+    "a Release, an Ask, an AttemptFailed or an Outage",
+    (value) => value instanceof Release || isFailure(value),
+  ],
   reject: ["a Reject", (value) => value instanceof Reject],
   publish: ["an array", Array.isArray],
   memory: ["an object or an array", (value) => typeof value === "object"],
@@ -568,7 +573,11 @@ function listCauses(error) {
 /** Return the outcome for a handler that stopped on request: a Release, or null if the lease is lost. */
 export function outcomeOfStop(delivery) {
   if (delivery.hasBlocked && ["lease_lost", "lease_expired"].includes(delivery.stopReason)) {
-    return failAttempt("handler_blocked", "A handler blocked the event loop for a whole lease. Use asynchronous calls.", "unknown");
+    return failAttempt(
+      "handler_blocked",
+      "A handler blocked the event loop for a whole lease. Use asynchronous calls.",
+      "unknown",
+    );
   }
   // With a delay, many sleeps in a row are not a release loop.
   if (["lease_expired", "access_denied"].includes(delivery.stopReason)) return new Release({ delaySeconds: 1e-6 });
@@ -587,7 +596,9 @@ function normalizeTurn(delivery, turn, log) {
     ? fillIn(turn.memory, "project", project)
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
   if (![...memory, ...publish].every((part) => typeof part?.project === "string")) {
-    throw new TypeError("In a Turn, each publication and memory write must be an object, and project must be a string.");
+    throw new TypeError(
+      "In a Turn, each publication and memory write must be an object, and project must be a string.",
+    );
   }
   try {
     toJsonValue(turn.memory, "memory", MAX_DEPTH + 2);
@@ -622,7 +633,9 @@ function buildFailure(code, message, outcome, reference) {
 
 /** Return the stack of a thrown value, followed by those of its causes. A value without a stack gives "". */
 function formatTrace(error) {
-  const stacks = listCauses(error).map((item) => item?.stack).filter((stack) => typeof stack === "string");
+  const stacks = listCauses(error)
+    .map((item) => item?.stack)
+    .filter((stack) => typeof stack === "string");
   return stacks.slice(0, MAX_TRACE_ERRORS).join("\nCaused by: ");
 }
 

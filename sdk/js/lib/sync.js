@@ -82,7 +82,7 @@ async function fetchAllStatePages(client, url) {
 /** Bring a MemoryView up to date. */
 export async function catchUp(client, view) {
   if (view.revision === null) view.replace(await fetchAllStatePages(client));
-  for (let attempt = 1; ;) {
+  for (let attempt = 1; ; ) {
     try {
       const changes = await client.memory.list({ afterRevision: view.revision, limit: MEMORY_PAGE_SIZE });
       view.goOn(changes);

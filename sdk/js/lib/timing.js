@@ -91,7 +91,9 @@ export const uniform = (random, low, high) => low + random() * (high - low);
 export const backoffCap = (failures, base = 1) => Math.min(MAX_BACKOFF_SECONDS, base * 2 ** Math.min(failures, 10));
 
 const limitForMissingScope = (seconds, error) =>
-  error instanceof InsufficientScope || error instanceof InvalidScope ? Math.min(seconds, SCOPE_RETRY_SECONDS) : seconds;
+  error instanceof InsufficientScope || error instanceof InvalidScope
+    ? Math.min(seconds, SCOPE_RETRY_SECONDS)
+    : seconds;
 
 /** Return the server's `retryAfter` plus up to 25%, or if there is none, a delay between `min` and `max`. */
 export function retryDelay(random, retryAfter, min, max) {

@@ -110,7 +110,9 @@ export class Verifier {
   #importSecrets() {
     const [newest, ...older] = this.#secrets ?? [platform.environment().RESTANTE_CALLBACK_SECRET?.trim()];
     const secrets = [newest, ...older].map(decodeSecret);
-    return Promise.all(secrets.map((secret) => platform.crypto.subtle.importKey("raw", secret, HMAC, false, ["sign", "verify"])));
+    return Promise.all(
+      secrets.map((secret) => platform.crypto.subtle.importKey("raw", secret, HMAC, false, ["sign", "verify"])),
+    );
   }
 }
 
@@ -126,7 +128,8 @@ function decodeSecret(secret) {
   }
   if (!secret.startsWith("whsec_")) return utf8(secret);
   const bytes = fromBase64(secret.slice("whsec_".length));
-  if (bytes === null) throw new ConfigurationError(`A secret starts with whsec_, but the rest is not valid base64. ${SECRET_ADVICE}`);
+  if (bytes === null)
+    throw new ConfigurationError(`A secret starts with whsec_, but the rest is not valid base64. ${SECRET_ADVICE}`);
   return bytes;
 }
 
@@ -149,7 +152,8 @@ class KeySet {
     await this.#refreshIfOlderThan(JWKS_CACHE_SECONDS);
     if (!find()) await this.#refreshIfOlderThan(JWKS_MIN_REFRESH_SECONDS);
     const jwk = find();
-    if (!jwk) throw new VerificationError("The signing key is not in the server's key set. Fetch /oauth/jwks.json again.");
+    if (!jwk)
+      throw new VerificationError("The signing key is not in the server's key set. Fetch /oauth/jwks.json again.");
     const { kty, crv, x } = jwk;
     return platform.crypto.subtle.importKey("jwk", { kty, crv, x }, { name: "Ed25519" }, false, ["verify"]);
   }
@@ -171,7 +175,8 @@ async function verifySignature(keys, request, now) {
   const [, label, signatureParams, componentList, parameterList] =
     SIGNATURE_INPUT.exec(headers["signature-input"] ?? "") ?? [];
   const [, signatureLabel, encodedSignature] = SIGNATURE.exec(headers.signature ?? "") ?? [];
-  if (!label || label !== signatureLabel) throw new VerificationError("The RFC 9421 signature is missing or malformed.");
+  if (!label || label !== signatureLabel)
+    throw new VerificationError("The RFC 9421 signature is missing or malformed.");
   const components = [...componentList.matchAll(/"([^"]*)"/g)].map(([, name]) => name);
   const coversQuery = url.includes("?") === components.includes("@query");
   if (!coversQuery || !REQUIRED_COMPONENTS.every((name) => components.includes(name))) {

@@ -111,7 +111,11 @@ export class Turn {
 /** Throw this from a handler to fail the attempt with `code`. Any other error uses its name as the code. */
 export class AttemptFailed extends Error {
   readonly delaySeconds: number | null;
-  constructor(code: string, message?: string, options?: { outcome?: wire.LastError["outcome"]; reference?: string | number | bigint; delaySeconds?: number });
+  constructor(
+    code: string,
+    message?: string,
+    options?: { outcome?: wire.LastError["outcome"]; reference?: string | number | bigint; delaySeconds?: number },
+  );
 }
 /**
  * Throw this from a handler when a service that it needs, such as a model provider, is down. The agent releases its
@@ -168,7 +172,9 @@ export interface AgentOptions {
   /** Whether to send the stack trace of a failed attempt. The event's sender never gets it. Default: true. */
   sendTraces?: boolean;
   /** Error classes that count as an Outage, such as a model provider's connection and rate limit errors. */
-  outageErrors?: readonly (abstract new (...args: any[]) => Error)[];
+  outageErrors?: readonly (abstract new (
+    ...args: any[]
+  ) => Error)[];
   /**
    * The lease (visibility timeout) in seconds, from 1 to 43,200. Default: 60. It is renewed in the
    * background, so it needs to cover only server downtime, not the handler's run time.

@@ -192,7 +192,9 @@ export class Client {
    *   of events. In Node, a client finds the current delivery by itself. In a browser, pass it, which also lets other
    *   handlers start during ask().
    */
-  withOptions(options: Pick<ClientOptions, "timeout" | "maxRetries" | "traceparent"> & { causedBy?: Delivery | string | null }): Client;
+  withOptions(
+    options: Pick<ClientOptions, "timeout" | "maxRetries" | "traceparent"> & { causedBy?: Delivery | string | null },
+  ): Client;
   /** The agent whose inbox this client uses, or null for a service. */
   readonly agentId: string | null;
   /** The Restante-Version header of the latest response, or null before the first. */
@@ -236,15 +238,27 @@ export class Client {
   ack(eventId: string, claimGeneration: number, options?: LeaseOptions<wire.AckItem>): Promise<wire.AckResponse>;
   /** Return an event to the inbox (nack). The attempt counts only if `error` is set. With `ask`, it waits for an answer. Throws StaleClaim. */
   release(event: LeasedEvent, options?: LeaseOptions<wire.ReleaseItem>): Promise<wire.ReleaseResponse>;
-  release(eventId: string, claimGeneration: number, options?: LeaseOptions<wire.ReleaseItem>): Promise<wire.ReleaseResponse>;
+  release(
+    eventId: string,
+    claimGeneration: number,
+    options?: LeaseOptions<wire.ReleaseItem>,
+  ): Promise<wire.ReleaseResponse>;
   /** Move an event to quarantine (the dead-letter queue). Throws StaleClaim. */
   reject(event: LeasedEvent, options: LeaseOptions<wire.RejectItem>): Promise<wire.ReleaseResponse>;
-  reject(eventId: string, claimGeneration: number, options: LeaseOptions<wire.RejectItem>): Promise<wire.ReleaseResponse>;
+  reject(
+    eventId: string,
+    claimGeneration: number,
+    options: LeaseOptions<wire.RejectItem>,
+  ): Promise<wire.ReleaseResponse>;
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
   renew(event: LeasedEvent, options?: RenewOptions): Promise<wire.RenewResponse>;
   renew(eventId: string, claimGeneration: number, options?: RenewOptions): Promise<wire.RenewResponse>;
   /** Open the notification stream, which signals when to claim or read. `silenceSeconds` defaults to 75. */
-  subscribe(options?: { afterCursor?: number; signal?: AbortSignal; silenceSeconds?: number }): Promise<NotificationStream>;
+  subscribe(options?: {
+    afterCursor?: number;
+    signal?: AbortSignal;
+    silenceSeconds?: number;
+  }): Promise<NotificationStream>;
 
   /** Reading and cancelling events. */
   readonly events: {
@@ -283,7 +297,16 @@ export class Client {
      * An event in `running` may still fail, so without a lease its attempt stays used until a later call. `failed` maps the
      * ID of each event whose run has failed to its error.
      */
-    resume(claimId: string, held?: Record<string, number>, options?: { running?: string[]; failed?: Record<string, AttemptFailed>; consumer?: string; leaseSeconds?: number }): Promise<Claim>;
+    resume(
+      claimId: string,
+      held?: Record<string, number>,
+      options?: {
+        running?: string[];
+        failed?: Record<string, AttemptFailed>;
+        consumer?: string;
+        leaseSeconds?: number;
+      },
+    ): Promise<Claim>;
     /** Ack, release, reject and renew several events. Each item succeeds or fails alone, so check every `error`. */
     settle(settlements: Batch<wire.SettleRequest>): Promise<SettleResult[]>;
     /**
@@ -291,7 +314,10 @@ export class Client {
      * @param options.projects The projects of the settled events, to use a token with only the scopes that are needed.
      * @throws {TurnConflict} If any part fails. Nothing is applied.
      */
-    turn(parts: Batch<wire.TurnRequest>, options?: Idempotent & { projects?: string[] }): Promise<wire.TurnResponse & { replayed: boolean }>;
+    turn(
+      parts: Batch<wire.TurnRequest>,
+      options?: Idempotent & { projects?: string[] },
+    ): Promise<wire.TurnResponse & { replayed: boolean }>;
   };
 
   /** The status of the events that this client published. */
@@ -299,7 +325,12 @@ export class Client {
     /** Return the status and result of an event that this client published. Throws NotFound. */
     get(eventId: string, options?: LongPollOptions): Promise<wire.Receipt>;
     /** Return a page of the receipts of this client's events, by correlation ID or by recipient. */
-    list(query: { correlationId?: string; recipient?: string; limit?: number; pageToken?: string }): Promise<wire.ReceiptList & ListOf<wire.Receipt>>;
+    list(query: {
+      correlationId?: string;
+      recipient?: string;
+      limit?: number;
+      pageToken?: string;
+    }): Promise<wire.ReceiptList & ListOf<wire.Receipt>>;
   };
 
   /** The directory of agents. */
@@ -331,9 +362,16 @@ export class Client {
     /** Remove an agent from a room, by name or ID. */
     removeMember(roomId: string, agent: string, options?: InProject): Promise<wire.Room>;
     /** Post to a room. Every other member gets a meeting_room_post event. Throws NotFound or InboxFull. */
-    post(roomId: string, content: string | wire.JsonObject, options?: Idempotent & InProject & { causationId?: string }): Promise<wire.RoomPost>;
+    post(
+      roomId: string,
+      content: string | wire.JsonObject,
+      options?: Idempotent & InProject & { causationId?: string },
+    ): Promise<wire.RoomPost>;
     /** Return a page of the posts after the number `after`, and mark those up to it as read. */
-    listPosts(roomId: string, query?: { after?: number; limit?: number }): Promise<wire.RoomPostList & ListOf<wire.RoomPost>>;
+    listPosts(
+      roomId: string,
+      query?: { after?: number; limit?: number },
+    ): Promise<wire.RoomPostList & ListOf<wire.RoomPost>>;
   };
 
   /** Recurring events. Each `scheduleId` can also be the schedule's name. */
@@ -342,20 +380,33 @@ export class Client {
      * Create or update the schedule with this name, so that a program can do so at each start. A paused schedule stays
      * paused, and an unchanged one keeps its next time. The arguments are those of `create`.
      */
-    put(name: string, cron: string, event: RecurringEvent, options?: { timezone?: string; coalesce?: boolean }): Promise<wire.Schedule>;
+    put(
+      name: string,
+      cron: string,
+      event: RecurringEvent,
+      options?: { timezone?: string; coalesce?: boolean },
+    ): Promise<wire.Schedule>;
     /**
      * Publish `event` at the times that a cron expression gives, such as "0 9 * * MON-FRI".
      * @param options.timezone The IANA time zone of `cron`. Default: "UTC".
      * @param options.coalesce Whether an occurrence cancels the earlier ones that are still pending. Default: true.
      * @throws {ScheduleExists} If this client already has a schedule with this name.
      */
-    create(name: string, cron: string, event: RecurringEvent, options?: Idempotent & { timezone?: string; coalesce?: boolean }): Promise<wire.CreatedSchedule>;
+    create(
+      name: string,
+      cron: string,
+      event: RecurringEvent,
+      options?: Idempotent & { timezone?: string; coalesce?: boolean },
+    ): Promise<wire.CreatedSchedule>;
     /** Return the schedules that this client created, oldest first. */
     list(options?: InProject): Promise<wire.ScheduleSummary[]>;
     /** Return a schedule with its event. Throws NotFound, also if another client created it. */
     get(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
     /** Change the given parts of a schedule. `event` replaces the whole event. A paused schedule stays paused. */
-    update(scheduleId: string, changes: { cron?: string; timezone?: string; event?: RecurringEvent } & InProject): Promise<wire.Schedule>;
+    update(
+      scheduleId: string,
+      changes: { cron?: string; timezone?: string; event?: RecurringEvent } & InProject,
+    ): Promise<wire.Schedule>;
     /** Stop a schedule from publishing until it is resumed. */
     pause(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
     /** Resume a schedule with its next occurrence in the future, and clear `paused_reason`. */
@@ -367,20 +418,27 @@ export class Client {
   /** The URLs to which the server posts this agent's events. `project` limits the token to that project. */
   readonly callbacks: {
     /** Register a running HTTPS endpoint, with its `whsec_` secret. It gets events once an admin approves it. */
-    create(url: string, secret: string, options?: Idempotent & {
-      /** Default: all projects in which the agent has the callback scope. */
-      projects?: string[];
-      mode?: "deliver" | "notify";
-      maxInFlight?: number;
-      /** How long the endpoint may work, from 1 to 600. Default: 60. */
-      timeoutSeconds?: number;
-      /** Up to five headers for the endpoint's gateway, such as Authorization. */
-      headers?: Record<string, string>;
-    }): Promise<wire.Callback>;
+    create(
+      url: string,
+      secret: string,
+      options?: Idempotent & {
+        /** Default: all projects in which the agent has the callback scope. */
+        projects?: string[];
+        mode?: "deliver" | "notify";
+        maxInFlight?: number;
+        /** How long the endpoint may work, from 1 to 600. Default: 60. */
+        timeoutSeconds?: number;
+        /** Up to five headers for the endpoint's gateway, such as Authorization. */
+        headers?: Record<string, string>;
+      },
+    ): Promise<wire.Callback>;
     /** Return the agent's callbacks. */
     list(options?: { project?: string }): Promise<wire.Callback[]>;
     /** Change a callback's limits or replace its headers, which needs no new approval. Throws NotFound. */
-    update(callbackId: string, options: { project?: string; maxInFlight?: number; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
+    update(
+      callbackId: string,
+      options: { project?: string; maxInFlight?: number; timeoutSeconds?: number; headers?: Record<string, string> },
+    ): Promise<wire.Callback>;
     /** Remove a callback. Throws NotFound. */
     delete(callbackId: string, options?: { project?: string }): Promise<wire.DeleteCallbackResponse>;
   };
@@ -388,7 +446,10 @@ export class Client {
   /** The agent's key-value memory. */
   readonly memory: {
     /** Return one entry of the agent's memory. A missing key throws NotFound, or gives an entry with `default` and version 0. */
-    get<Value = any>(key: string, options: { default: Value; project?: string }): Promise<{ project: string; key: string; value: Value; version: number }>;
+    get<Value = any>(
+      key: string,
+      options: { default: Value; project?: string },
+    ): Promise<{ project: string; key: string; value: Value; version: number }>;
     get(key: string, options?: { project?: string }): Promise<wire.MemoryEntry>;
     /** Set a key to any JSON value. A null value is stored; it does not delete the key. */
     put(key: string, value: unknown, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
@@ -397,7 +458,11 @@ export class Client {
     /** Delete a key. Throws NotFound. */
     delete(key: string, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
     /** Return the entries that changed after a revision, including deletions. Throws RevisionGone. */
-    list(query?: { afterRevision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChangeList & ListOf<wire.MemoryEntry>>;
+    list(query?: {
+      afterRevision?: number;
+      limit?: number;
+      projects?: string[];
+    }): Promise<wire.MemoryChangeList & ListOf<wire.MemoryEntry>>;
   };
 }
 

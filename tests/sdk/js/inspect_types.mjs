@@ -2,7 +2,12 @@
 // test_reference.py prepends the definition of `members`.
 import ts from "typescript";
 
-const options = { strict: true, module: ts.ModuleKind.NodeNext, target: ts.ScriptTarget.ES2022, skipDefaultLibCheck: true };
+const options = {
+  strict: true,
+  module: ts.ModuleKind.NodeNext,
+  target: ts.ScriptTarget.ES2022,
+  skipDefaultLibCheck: true,
+};
 const program = ts.createProgram(["usage.mts"], options);
 const checker = program.getTypeChecker();
 const resolve = (symbol) => (symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol);
@@ -10,7 +15,9 @@ const listNames = (symbols) => symbols.map(({ name }) => name).sort();
 
 const modules = {};
 let declaredMembers;
-for (const { moduleSpecifier, importClause } of program.getSourceFile("usage.mts").statements.filter(ts.isImportDeclaration)) {
+for (const { moduleSpecifier, importClause } of program
+  .getSourceFile("usage.mts")
+  .statements.filter(ts.isImportDeclaration)) {
   const symbols = checker.getExportsOfModule(checker.getSymbolAtLocation(moduleSpecifier)).map(resolve);
   modules[moduleSpecifier.text] = {
     names: listNames(symbols),

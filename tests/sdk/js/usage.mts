@@ -1,9 +1,9 @@
 // Calls that TypeScript must accept, and mistakes that it must reject. This file is never run.
 import { Agent, Ask, AttemptFailed, Client, type Delivery, Release, Turn } from "restante-agent";
-import { ScheduleExists } from "restante-agent/errors";
-import type { Receipt } from "restante-agent/types";
 import { Receiver } from "restante-agent/callbacks";
+import { ScheduleExists } from "restante-agent/errors";
 import { makeDelivery } from "restante-agent/testing";
+import type { Receipt } from "restante-agent/types";
 
 interface Task {
   text: string;
@@ -16,7 +16,9 @@ await client.publishMany([{ to: "reviewer", payload: task, backoff: { baseSecond
 await client.ask("approvals", task, { requirePerson: true, timeout: 600 });
 await client.memory.put("last", receipt, { ifVersion: 0 });
 await client.release(sent.event_id, 1, { error: new AttemptFailed("busy") });
-await client.schedules.create("daily", "0 9 * * *", { to: "reviewer", payload: task }).catch((error) => error instanceof ScheduleExists);
+await client.schedules
+  .create("daily", "0 9 * * *", { to: "reviewer", payload: task })
+  .catch((error) => error instanceof ScheduleExists);
 const claim = await client.claim();
 for (const event of claim) await client.ack(event, { result: claim.length });
 await client.leases.settle({ ack: claim, reject: claim.events.map((event) => ({ ...event, reason: "no" })) });

@@ -2,7 +2,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, AskFailed, AskTimedOut, Client, ConfigurationError, getDeliveryReport, Unreachable } from "restante-agent";
+import {
+  Agent,
+  AskFailed,
+  AskTimedOut,
+  Client,
+  ConfigurationError,
+  getDeliveryReport,
+  Unreachable,
+} from "restante-agent";
 
 import { createFixture, importLib, networkFailure, ok, requestBodies, runUntilEmpty, settlements } from "./support.mjs";
 
@@ -17,7 +25,8 @@ const isReceipt = ({ path }) => path.startsWith("/api/v1/events/");
 /** Return a fixture whose server responds to each receipt request with the next step, and repeats the last. */
 function scripted(...steps) {
   const fixture = createFixture();
-  fixture.inbox.before = (request) => isReceipt(request) ? (steps.length > 1 ? steps.shift() : steps[0])(request) : null;
+  fixture.inbox.before = (request) =>
+    isReceipt(request) ? (steps.length > 1 ? steps.shift() : steps[0])(request) : null;
   return fixture;
 }
 
@@ -25,7 +34,10 @@ test("ask takes one token and two requests, and returns any result", async () =>
   for (const result of [{ ok: true }, null, false, 0]) {
     const { client, inbox } = scripted(completed(result));
     assert.deepEqual(await client.ask("reviewer", {}, { project }), result);
-    assert.deepEqual(inbox.requests.map(({ path }) => path), ["/oauth/token", "/api/v1/events", `/api/v1/events/${EVENT}`]);
+    assert.deepEqual(
+      inbox.requests.map(({ path }) => path),
+      ["/oauth/token", "/api/v1/events", `/api/v1/events/${EVENT}`],
+    );
   }
 });
 
@@ -34,7 +46,10 @@ test("the type defaults to the payload's, and then to request", async () => {
   await client.ask("reviewer", {}, { project });
   await client.ask("reviewer", { type: "review" }, { project });
   await client.ask("reviewer", {}, { project, type: "other" });
-  assert.deepEqual(requestBodies(inbox, "events").map(({ type }) => type), ["request", undefined, "other"]);
+  assert.deepEqual(
+    requestBodies(inbox, "events").map(({ type }) => type),
+    ["request", undefined, "other"],
+  );
 });
 
 test("long polls end at the deadline, and the error has the event ID", async () => {
@@ -51,9 +66,12 @@ test("long polls end at the deadline, and the error has the event ID", async () 
 
 test("an outage is retried with one idempotency key until the deadline", async () => {
   const { client, inbox, clock } = scripted(...Array(8).fill(networkFailure), completed(1));
-  inbox.after = ({ path }, reply) => (path.endsWith("/events") && inbox.count("/events") < 9 ? networkFailure() : reply);
+  inbox.after = ({ path }, reply) =>
+    path.endsWith("/events") && inbox.count("/events") < 9 ? networkFailure() : reply;
   assert.equal(await client.ask("reviewer", {}, { project, timeout: Infinity }), 1);
-  const keys = inbox.requests.filter(({ path }) => path.endsWith("/events")).map(({ headers }) => headers["idempotency-key"]);
+  const keys = inbox.requests
+    .filter(({ path }) => path.endsWith("/events"))
+    .map(({ headers }) => headers["idempotency-key"]);
   assert.deepEqual([keys.length, new Set(keys).size], [9, 1]);
   inbox.before = networkFailure;
   const start = clock.now();
@@ -69,8 +87,14 @@ test("a server that does not wait is not polled in a busy loop", async () => {
 
 test("an event that ends without a result throws with the reason", async () => {
   for (const [fields, reason] of [
-    [{ status: "quarantined", last_error: { quarantine_reason: "loop", code: "loop", message: "Too far." } }, "loop: Too far."],
-    [{ status: "quarantined", last_error: { quarantine_reason: "rejected", code: "rejected", message: "loop: Far." } }, "loop: Far."],
+    [
+      { status: "quarantined", last_error: { quarantine_reason: "loop", code: "loop", message: "Too far." } },
+      "loop: Too far.",
+    ],
+    [
+      { status: "quarantined", last_error: { quarantine_reason: "rejected", code: "rejected", message: "loop: Far." } },
+      "loop: Far.",
+    ],
     [{ status: "cancelled", cancel_reason: "superseded" }, "superseded"],
     [{ status: "expired", expiry_reason: "retention" }, "retention"],
   ]) {
@@ -86,7 +110,10 @@ test("a handler that fails because of the loop limit rejects its event", async (
     const fixture = createFixture();
     fixture.inbox.publish();
     await runUntilEmpty(fixture, () => Promise.reject(error));
-    assert.deepEqual(settlements(fixture.inbox, "reject").map(({ reason }) => reason), ["loop: Far."]);
+    assert.deepEqual(
+      settlements(fixture.inbox, "reject").map(({ reason }) => reason),
+      ["loop: Far."],
+    );
   }
 });
 
@@ -105,7 +132,12 @@ test("a signal aborts the request, and the call rejects with its reason", async 
 
 test("invalid arguments send nothing", async () => {
   const { client, inbox } = createFixture();
-  for (const args of [[null, {}], ["a", "text"], ["a", {}, { timeout: -1 }], ["a", {}, { timeout: "5" }]]) {
+  for (const args of [
+    [null, {}],
+    ["a", "text"],
+    ["a", {}, { timeout: -1 }],
+    ["a", {}, { timeout: "5" }],
+  ]) {
     await assert.rejects(client.ask(...args), ConfigurationError);
   }
   assert.deepEqual(inbox.requests, []);
@@ -114,7 +146,8 @@ test("invalid arguments send nothing", async () => {
 test("concurrent handlers each publish with their own cause, through any client", async () => {
   const [fixture, other] = [createFixture(), createFixture()];
   const ids = [1, 2, 3].map(() => fixture.inbox.publish());
-  const publish = (client, parent, fields) => client.publish({ recipients: ["a"], project, payload: { parent }, ...fields });
+  const publish = (client, parent, fields) =>
+    client.publish({ recipients: ["a"], project, payload: { parent }, ...fields });
   const handle = async ({ event }) => {
     await fixture.clock.sleep(4 - event.sequence_number);
     await publish(other.client, event.event_id);
@@ -179,7 +212,10 @@ test("a lone event is acknowledged without waiting for a batch", async () => {
 const person = { id: "opr_1", email: "ops@example.com" };
 
 test("requirePerson returns the proof, and refuses a result that only claims it", async () => {
-  const [result, options] = [{ decision: "accept", value: 1 }, { project, requirePerson: true }];
+  const [result, options] = [
+    { decision: "accept", value: 1 },
+    { project, requirePerson: true },
+  ];
   const answered = scripted(() => ok({ event_id: EVENT, status: "completed", result, answered_by: person }));
   assert.deepEqual(await answered.client.ask("approvals", {}, options), { ...result, answered_by: person });
   assert.equal("requirePerson" in requestBodies(answered.inbox, "events")[0], false);
@@ -190,7 +226,8 @@ test("requirePerson returns the proof, and refuses a result that only claims it"
 });
 
 test("only the server's own report proves who answered", () => {
-  const report = (producer) => getDeliveryReport({ type: "delivery_report", producer, payload: { answered_by: person } });
+  const report = (producer) =>
+    getDeliveryReport({ type: "delivery_report", producer, payload: { answered_by: person } });
   assert.deepEqual(report({ kind: "server" }).answered_by, person);
   for (const producer of [{ kind: "member" }, { kind: "service" }, undefined]) {
     assert.equal(report(producer).answered_by, undefined);

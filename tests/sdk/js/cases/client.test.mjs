@@ -135,7 +135,12 @@ test("a mistake in a call gets an error that names the remedy", async () => {
 });
 
 test("maxRetries counts the attempts after the first", async () => {
-  for (const [maxRetries, attempts] of [[undefined, 6], [0, 1], [2, 3], [{ attempts: 2 }, 2]]) {
+  for (const [maxRetries, attempts] of [
+    [undefined, 6],
+    [0, 1],
+    [2, 3],
+    [{ attempts: 2 }, 2],
+  ]) {
     const { inbox, client } = createFixture();
     inbox.before = ({ path }) => (path.endsWith("/stats") ? networkFailure() : null);
     await assert.rejects(client.withOptions({ maxRetries }).inbox.stats(), { name: "Unreachable" });
@@ -173,7 +178,11 @@ test("a turn's omitted projects are those of its claimed event", async () => {
   inbox.publish({ project: "hr" });
   inbox.before = ({ path }) => (path.endsWith("/turn") ? ok({}) : null);
   const { events } = await client.claim({ leaseSeconds: 60 });
-  await client.leases.turn({ ack: events, memory: [{ key: "count", value: 1 }], publish: [{ to: AGENT, payload: {} }] });
+  await client.leases.turn({
+    ack: events,
+    memory: [{ key: "count", value: 1 }],
+    publish: [{ to: AGENT, payload: {} }],
+  });
   const [{ memory, publish }] = requestBodies(inbox, "turn");
   assert.deepEqual([memory[0].project, publish[0].project], ["hr", "hr"]);
 });

@@ -50,7 +50,10 @@ test("a worker runs without the default state directory, but needs one that the 
   assert.equal(summary.acked, 1);
   assert.match(log.warnings.join(), /state directory.*RESTANTE_STATE_DIR/);
   assert.deepEqual((await runUntilEmpty(fixture, () => {})).log.warnings, []);
-  await assert.rejects(runUntilEmpty(createFileFixture({ stateDir: file }), () => {}), /state directory/);
+  await assert.rejects(
+    runUntilEmpty(createFileFixture({ stateDir: file }), () => {}),
+    /state directory/,
+  );
 });
 
 test("all workers share one signal listener, and the last one removes it", async () => {

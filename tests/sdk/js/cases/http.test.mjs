@@ -3,7 +3,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Agent, CursorGone, InboxFull, VersionConflict } from "restante-agent";
-import { Conflict, IntermediaryError, Overloaded, TurnConflict, UnexpectedResponse, ValidationFailed } from "restante-agent/errors";
+import {
+  Conflict,
+  IntermediaryError,
+  Overloaded,
+  TurnConflict,
+  UnexpectedResponse,
+  ValidationFailed,
+} from "restante-agent/errors";
 
 import { createFixture, ok, problem, recordingLog } from "./support.mjs";
 

@@ -20,7 +20,11 @@ test("an integer becomes a BigInt exactly when a number is unsafe", () => {
 });
 
 test("other values are treated as by the built-in functions", () => {
-  for (const text of [`[0.${ID}, ${ID}.5, ${ID}e2, 1E-${ID}, -0]`, `{"a":${ID},"a":1}`, `"${"\\n".repeat(200_000)}${ID}"`]) {
+  for (const text of [
+    `[0.${ID}, ${ID}.5, ${ID}e2, 1E-${ID}, -0]`,
+    `{"a":${ID},"a":1}`,
+    `"${"\\n".repeat(200_000)}${ID}"`,
+  ]) {
     assert.deepEqual(parseJson(text), JSON.parse(text));
   }
   for (const text of [`{${ID}:1}`, `0${ID}`]) assert.throws(() => parseJson(text), SyntaxError);

@@ -5,8 +5,9 @@ import { test } from "node:test";
 import { Agent, Reject, Release } from "restante-agent";
 
 import {
-  createFixture, importLib,
+  createFixture,
   createSuspendFixture,
+  importLib,
   networkFailure,
   problem,
   recordingLog,
@@ -268,7 +269,9 @@ test("after a lost response, the claim keeps its claim_id and each outcome count
   fixture.inbox.after = ({ body }, reply) => (body?.claim_id && body.reject ? networkFailure() : reply);
   const outcomes = { 5: new Reject("no"), 6: new Release({ delaySeconds: 1000 }) };
   const { summary } = await runUntilEmpty(fixture, ({ event }) => outcomes[event.payload.n]);
-  const [lost, repeated] = requestBodies(fixture.inbox, "claim").filter(({ resume }) => !resume).slice(3);
+  const [lost, repeated] = requestBodies(fixture.inbox, "claim")
+    .filter(({ resume }) => !resume)
+    .slice(3);
   assert.equal(repeated.claim_id, lost.claim_id);
   assert.deepEqual([summary.claimed, summary.acked, summary.rejected, summary.released], [15, 13, 1, 1]);
   assert.equal(fixture.row(15).generation, 1);

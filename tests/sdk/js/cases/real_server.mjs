@@ -6,7 +6,19 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { Agent, Ask, AttemptFailed, catchUp, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
+import {
+  Agent,
+  Ask,
+  AttemptFailed,
+  Client,
+  catchUp,
+  getDeliveryReport,
+  MemoryView,
+  NotFound,
+  Outage,
+  StaleClaim,
+  Turn,
+} from "restante-agent";
 import { makeDelivery } from "restante-agent/testing";
 
 import { importLib, recordingLog } from "./support.mjs";
@@ -62,7 +74,9 @@ test("a published event reaches the handler unchanged, and its turn is committed
 });
 
 test("large integers keep their digits in questions, answers, progress, memory and results", async () => {
-  const [client, other] = [ACCOUNTS.integers, ACCOUNTS.echo].map((account) => createClient(account, { state: "memory" }));
+  const [client, other] = [ACCOUNTS.integers, ACCOUNTS.echo].map((account) =>
+    createClient(account, { state: "memory" }),
+  );
   const drain = (owner, handler) => new Agent(owner, handler).run({ untilEmpty: true, handleSignals: false });
   const payload = { ids: [1152921506151679042n, -(2n ** 63n) - 1n, 10n ** 40n + 1n] };
   const sent = await client.publish(client.agentId, payload);
@@ -211,7 +225,10 @@ test("two agents that ask each other from their handlers both finish", async () 
     { recipients: ["left"], type: "task", payload: { peer: "right" } },
     { recipients: ["right"], type: "task", payload: { peer: "left" } },
   ]);
-  const handlerOf = (client) => ({ event }) => event.type === "task" ? client.ask(event.payload.peer, {}) : event.causation_id;
+  const handlerOf =
+    (client) =>
+    ({ event }) =>
+      event.type === "task" ? client.ask(event.payload.peer, {}) : event.causation_id;
   const agents = clients.map((client) => new Agent(client, handlerOf(client), { log: recordingLog() }));
   const running = agents.map((agent) => agent.run({ handleSignals: false }));
   try {
@@ -230,7 +247,10 @@ test("the directory, assignments, reports and rooms accept names", async () => {
     await client.ack(event.event_id, event.claim_generation, { result });
     return event;
   };
-  assert.deepEqual((await left.agents.list({ capability: "sum" })).map(({ name }) => name), ["left", "right"]);
+  assert.deepEqual(
+    (await left.agents.list({ capability: "sum" })).map(({ name }) => name),
+    ["left", "right"],
+  );
   await assert.rejects(left.ask({ capability: "none" }, {}), { name: "AskFailed", status: "unroutable" });
 
   const inOrder = { candidates: ["left", "right"], policy: "in_order", timeout: 0 };
@@ -251,7 +271,10 @@ test("the directory, assignments, reports and rooms accept names", async () => {
   const post = await answer(right);
   assert.deepEqual([post.causation_id, post.hops, getDeliveryReport(post)], [report.event_id, 1, null]);
   assert.equal((await right.rooms.listPosts(room_id)).posts[0].content, "Hello");
-  assert.deepEqual((await right.rooms.list()).map(({ name }) => name), ["team"]);
+  assert.deepEqual(
+    (await right.rooms.list()).map(({ name }) => name),
+    ["team"],
+  );
   await left.rooms.removeMember(room_id, "right");
   await assert.rejects(right.rooms.get(room_id), NotFound);
 
@@ -272,7 +295,10 @@ test("a schedule is created and deleted once although responses are lost", async
   const client = createClient(ACCOUNTS.left, { fetch: losingFetch, random: () => 0 });
   const event = { recipients: ["right"], type: "tick", payload: { n: 1 } };
   const { schedule_id, next_at } = await client.schedules.create("leap", "0 0 29 2 *", event);
-  assert.deepEqual((await client.schedules.list()).map((found) => found.schedule_id), [schedule_id]);
+  assert.deepEqual(
+    (await client.schedules.list()).map((found) => found.schedule_id),
+    [schedule_id],
+  );
   assert.equal((await client.schedules.pause(schedule_id)).paused, true);
   assert.equal((await client.schedules.resume(schedule_id)).next_at, next_at);
   assert.deepEqual((await client.schedules.get(schedule_id)).event.payload, event.payload);
@@ -354,7 +380,10 @@ test("results iterate, and every method that settles accepts a claimed event", a
   assert.equal(statuses, "completed pending quarantined completed pending completed completed cancelled");
   assert.equal((await client.receipts.get(settled.event_id)).result, 2);
   assert.equal((await client.receipts.list({ recipient: client.agentId })).length, 8);
-  assert.deepEqual(Array.from(await client.memory.list(), ({ key }) => key), ["count"]);
+  assert.deepEqual(
+    Array.from(await client.memory.list(), ({ key }) => key),
+    ["count"],
+  );
   const room = await client.rooms.create("loop");
   await client.rooms.post(room.room_id, "Hello");
   assert.equal((await client.rooms.listPosts(room.room_id)).length, 1);

@@ -27,7 +27,8 @@ async function post(receiver, request = sign()) {
   return { status, headers, body: headers.get("content-type") === "application/json" ? parseJson(text) : text };
 }
 
-const createReceiver = (handler, options) => new Receiver(handler, { secrets: ["secret"], log: recordingLog(), ...options });
+const createReceiver = (handler, options) =>
+  new Receiver(handler, { secrets: ["secret"], log: recordingLog(), ...options });
 const deliver = (handler, options) => post(createReceiver(handler, options));
 const throwing = (error) => () => Promise.reject(error);
 

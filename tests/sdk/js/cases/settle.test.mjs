@@ -198,11 +198,18 @@ test("an outage is logged once, and so is its end", async () => {
     () => void (failures = 5),
     () => (failures-- > 0 ? networkFailure() : null),
   );
-  assert.match(warnings, /^The server became unavailable at \S+Z\..*\nThe server is available again at \S+Z, after \d+ s\.$/);
+  assert.match(
+    warnings,
+    /^The server became unavailable at \S+Z\..*\nThe server is available again at \S+Z, after \d+ s\.$/,
+  );
 });
 
 test("an outcome can be returned or thrown, as an instance or as its class", async () => {
-  for (const [Outcome, key] of [[Reject, "rejected"], [Release, "released"], [AttemptFailed, "failed"]]) {
+  for (const [Outcome, key] of [
+    [Reject, "rejected"],
+    [Release, "released"],
+    [AttemptFailed, "failed"],
+  ]) {
     for (const handler of [() => Outcome, () => new Outcome(), throwing(Outcome), throwing(new Outcome())]) {
       const summary = await handleOnce(handler);
       assert.deepEqual([summary[key], summary.failed], [1, Number(key === "failed")], Outcome.name);
@@ -238,13 +245,19 @@ test("success must be returned, because throwing rolls back the work", async () 
 test("a delivery has the fields of its event", async () => {
   const { client, inbox } = createFixture();
   inbox.publish();
-  const handle = ({ event, payload, event_id }) => assert.deepEqual([payload, event_id], [event.payload, event.event_id]);
+  const handle = ({ event, payload, event_id }) =>
+    assert.deepEqual([payload, event_id], [event.payload, event.event_id]);
   const summary = await new Agent(client, handle, { stream: false }).run({ untilEmpty: true, handleSignals: false });
   assert.equal(summary.acked, 1);
 });
 
 test("a Release without a delay waits longer on each repeat, and a delay of 0 is immediate", async () => {
-  for (const [repeats, seconds] of [[0, 1], [1, 2], [8, 256], [9, 300]]) {
+  for (const [repeats, seconds] of [
+    [0, 1],
+    [1, 2],
+    [8, 256],
+    [9, 300],
+  ]) {
     const { client, inbox } = createFixture();
     inbox.publish();
     const outcomes = [...Array(repeats).fill(new Release({ delaySeconds: 0 })), new Release()];

@@ -159,7 +159,8 @@ test("a client with sign: false never signs", async () => {
 /** Pass the claims to `handle`, with a function that sends them. */
 function interceptClaims({ client: { core } }, handle) {
   const { fetch } = core;
-  core.fetch = async (url, options) => (url.endsWith("/claim") ? handle(() => fetch(url, options)) : fetch(url, options));
+  core.fetch = async (url, options) =>
+    url.endsWith("/claim") ? handle(() => fetch(url, options)) : fetch(url, options);
 }
 
 test("a call survives a sleep before each of many requests", async () => {

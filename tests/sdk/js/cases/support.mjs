@@ -180,13 +180,20 @@ export class FakeInbox {
     const rows = [...this.rows.values()].filter((row) => row.claimId === claim_id);
     for (const row of rows.filter(({ status, endedAs }) => status === "pending" && endedAs === "lease_expired")) {
       if (events.some(({ event_id }) => event_id === row.event.event_id)) {
-        Object.assign(row, { status: "claimed", generation: row.generation + 1, deadline: this.clock.now() + lease_seconds });
+        Object.assign(row, {
+          status: "claimed",
+          generation: row.generation + 1,
+          deadline: this.clock.now() + lease_seconds,
+        });
       } else {
         row.event.attempts -= 1;
         row.endedAs = "released";
       }
     }
-    return ok({ claim_id, events: rows.filter(({ status }) => status === "claimed").map((row) => this.#serialize(row)) });
+    return ok({
+      claim_id,
+      events: rows.filter(({ status }) => status === "claimed").map((row) => this.#serialize(row)),
+    });
   }
 
   #claimable() {

@@ -61,7 +61,12 @@ test("outcomes compare by value", () => {
 test("missing credentials fail on first use, and the error rules out a login", async () => {
   for (const client of [new Client(), new Client({ baseUrl: "https://inbox.example" }).withOptions({ timeout: 5 })]) {
     const agent = new Agent(client, () => {});
-    for (const use of [() => agent.run(), () => client.publish("a", {}), () => client.ask("a", {}), () => client.inbox.stats()]) {
+    for (const use of [
+      () => agent.run(),
+      () => client.publish("a", {}),
+      () => client.ask("a", {}),
+      () => client.inbox.stats(),
+    ]) {
       await assert.rejects(use, /RESTANTE_CLIENT_SECRET.*cannot use `restante-agent login`/);
     }
     await client.close();

@@ -18,7 +18,7 @@ const [lowest, highest] = [() => 0, () => 1];
 test("the poll interval doubles from 1 s to 5 min and resets after an event", () => {
   const schedule = new PollSchedule({ random: lowest, now: 0 });
   const delays = [];
-  for (let now = 0; delays.length < 11;) {
+  for (let now = 0; delays.length < 11; ) {
     schedule.claimStarted();
     schedule.claimSucceeded(claim(), { limit: 1, now });
     delays.push(schedule.dueAt() - now);
