@@ -7,6 +7,7 @@ MAKEFLAGS += --no-builtin-rules
 unexport PYTHONDONTWRITEBYTECODE
 
 BIN := .venv/bin
+JS_TOOLS := scripts/javascript/node_modules
 # GNU make 3.81, which macOS ships, lacks this option.
 OUTPUT_SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync)
 PYTEST_ARGS ?=
@@ -69,9 +70,22 @@ format: venv ## Format the code and templates, and apply safe lint fixes
 	$(BIN)/ruff format .
 	$(BIN)/djlint templates --reformat --quiet --warn
 
+.PHONY: lint-js
+lint-js: $(JS_TOOLS) ## Check the JavaScript's format, lint and types with Biome and TypeScript; needs npm
+	$(JS_TOOLS)/.bin/biome ci --error-on-warnings
+	$(JS_TOOLS)/.bin/tsc --project scripts/javascript
+
+.PHONY: format-js
+format-js: $(JS_TOOLS) ## Format the JavaScript, and apply safe lint fixes; needs npm
+	$(JS_TOOLS)/.bin/biome check --write
+
+$(JS_TOOLS): scripts/javascript/package-lock.json
+	npm ci --prefix scripts/javascript --ignore-scripts --no-audit --no-fund
+	@touch $@
+
 .PHONY: ci
-ci: venv ## Run CI's main job: lint, test and test-integration
-	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint collected test-tools
+ci: venv ## Run CI's main job: lint, lint-js, test and test-integration
+	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint lint-js collected test-tools
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-integration
 
@@ -163,5 +177,5 @@ screenshots: venv ## Save a screenshot of every console page in screenshots/, an
 
 .PHONY: clean
 clean: ## Delete .venv and the caches, but keep the data in instance/
-	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage dist htmlcov
+	rm -rf .venv $(JS_TOOLS) .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage dist htmlcov
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

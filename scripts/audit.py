@@ -22,6 +22,7 @@ MAIN_LOCKS = ("requirements.lock", "requirements-dev.lock")
 TOOL_LOCKS = (
     "tests/support/programs/*/*.lock",
     "tests/support/programs/*/package-lock.json",
+    "scripts/javascript/package-lock.json",
     "bench/*/requirements.txt",
 )
 

@@ -37,4 +37,5 @@ export function makeDelivery<Payload extends object = any>(
   options?: DeliveryOptions,
 ): Delivery<Payload>;
 
-export {}; // Without this, a declaration file exports all its types.
+// biome-ignore lint/complexity/noUselessEmptyExport: Without this, a declaration file exports all its types.
+export {};

@@ -422,12 +422,12 @@
   let cursor = null;
   const setCursor = (value) => {
     cursor = value;
-    charts.forEach((chart) => chart.showCursor());
+    for (const chart of charts) chart.showCursor();
   };
   const setZoom = (range) => {
     zoom = range;
     history.replaceState(history.state, "", range ? `#zoom=${range.join("-")}` : location.pathname + location.search);
-    charts.forEach((chart) => chart.render());
+    for (const chart of charts) chart.render();
   };
   const redraw = () =>
     charts
@@ -439,7 +439,9 @@
       });
 
   charts.push(...[...document.querySelectorAll("[data-chart]")].map((panel) => new Chart(panel)));
-  const update = () => charts.forEach((chart) => chart.update());
+  const update = () => {
+    for (const chart of charts) chart.update();
+  };
   update();
   document.addEventListener("restante:swapped", update);
   let wasLocal = times.isLocal();

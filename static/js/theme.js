@@ -11,7 +11,7 @@
     body.set("theme", button.value);
     const headers = { "HX-Request": "true" };
     const response = await fetch(form.action, { method: "POST", body, headers }).catch(() => null);
-    if (!response || response.status !== 204) {
+    if (response?.status !== 204) {
       const input = document.createElement("input");
       Object.assign(input, { type: "hidden", name: "theme", value: button.value });
       form.append(input);

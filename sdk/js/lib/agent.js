@@ -20,6 +20,11 @@ import { NotificationListener, SharedStream } from "./stream.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { PollSchedule, SCOPE_RETRY_SECONDS, uniform } from "./timing.js";
 
+/**
+ * @import { AgentOptions, Claim, ClaimRequest, Client, Handler, Log, Outcome } from "./types.js"
+ * @import { Position, SdkError, Settlement, StateStore, Summary, WorkerOptions } from "./types.js"
+ */
+
 /** How long handlers may take to return after their signal is aborted at shutdown. */
 const ABORT_GRACE_SECONDS = 5;
 const SHUTDOWN_RETRY = { attempts: 3, budgetSeconds: 3 };
@@ -32,7 +37,6 @@ const LONG_POLL_SECONDS = 1;
 const LONG_POLL_WINDOW_SECONDS = 10;
 /** How often a worker without a stream requests the head of the inbox. */
 const HEAD_REFRESH_SECONDS = 600;
-const SUMMARY_KEYS = ["claimed", "acked", "known", "released", "failed", "rejected", "stale", "stopped", "unsettled"];
 const DEFAULT_LIMITS = { concurrency: 1, maxWaiting: 32, leaseSeconds: 60, drainSeconds: 20 };
 const DEFAULT_OPTIONS = { ...DEFAULT_LIMITS, stream: true, prefetch: true, ...HANDLER_OPTIONS };
 const OPTIONS = [...Object.keys(DEFAULT_OPTIONS), "projects", "consumer", "recovery"];
@@ -40,9 +44,15 @@ const OPTIONS = [...Object.keys(DEFAULT_OPTIONS), "projects", "consumer", "recov
 /** Runs a handler for each event in an inbox. types/agent.d.ts documents the options. */
 export class Agent {
   #options;
+  /** @type {Worker | null} */
   #worker = null;
   #stoppedBeforeRun = false;
 
+  /**
+   * @param {Client} client
+   * @param {Handler} handler
+   * @param {AgentOptions} [options]
+   */
   constructor(client, handler, options = {}) {
     this.#options = { ...DEFAULT_OPTIONS, ...omitUndefined(checkNames("Agent", OPTIONS, options)) };
     checkArguments(client, handler, this.#options);
@@ -77,7 +87,12 @@ export class Agent {
   }
 }
 
-/** Throw for a mistake in the program now, so that no event is charged for it. */
+/**
+ * Throw for a mistake in the program now, so that no event is charged for it.
+ * @param {Client} client
+ * @param {Handler} handler
+ * @param {AgentOptions} options
+ */
 function checkArguments(client, handler, { projects, recovery, log, outageErrors, ...limits }) {
   checkRange("concurrency", limits.concurrency, 1, 1000);
   checkRange("maxWaiting", limits.maxWaiting, 0, 1000);
@@ -96,10 +111,14 @@ function checkArguments(client, handler, { projects, recovery, log, outageErrors
  * A loop that changes shared state calls notify(), which wakes the others from waitForChange().
  */
 export class Worker {
-  /** The state store and the consumer name. run() sets both. */
+  // run() sets the state store and the consumer name.
+  /** @type {StateStore} */
   state = null;
   consumer = null;
-  /** The newest known position of the inbox: {cursor, epoch}. */
+  /**
+   * The newest known position of the inbox.
+   * @type {Position | null}
+   */
   head = null;
   /** Whether the server has accepted the credentials, and whether it has allowed a claim, during this run. */
   hasAuthenticated = false;
@@ -111,23 +130,54 @@ export class Worker {
   #stopSources = new Set();
   #fatalError = null;
   #denials = new Map();
-  /** Aborted by notify(). It exists only while a loop waits. */
+  /**
+   * Aborted by notify(). It exists only while a loop waits.
+   * @type {AbortController | null}
+   */
   #changed = null;
   #prefetch;
   #outage;
   #busySlots = 0;
-  /** The deliveries whose handlers wait for another agent. */
+  /**
+   * The deliveries whose handlers wait for another agent.
+   * @type {Set<Delivery>}
+   */
   #asking = new Set();
-  /** The prefetched deliveries that wait for a slot, and the time at which they are released. */
+  /**
+   * The prefetched deliveries that wait for a slot, and the time at which they are released.
+   * @type {Delivery[]}
+   */
   #waiting = [];
   #waitingUntil = Infinity;
   /** A settle request that was overdue because the handlers kept timers from running. */
   #lateFlush = null;
-  #summary = Object.fromEntries(SUMMARY_KEYS.map((key) => [key, 0]));
+  /** @type {Summary} */
+  #summary = {
+    claimed: 0,
+    acked: 0,
+    known: 0,
+    released: 0,
+    failed: 0,
+    rejected: 0,
+    stale: 0,
+    stopped: 0,
+    unsettled: 0,
+  };
 
+  /**
+   * @param {Client} client
+   * @param {Handler} handler
+   * @param {WorkerOptions} options
+   * @param {Log} log
+   */
   constructor(client, handler, options, log) {
     const { clock, random } = client.core;
-    Object.assign(this, { client, handler, options, log, clock, random });
+    this.client = client;
+    this.handler = handler;
+    this.options = options;
+    this.log = log;
+    this.clock = clock;
+    this.random = random;
     this.schedule = new PollSchedule({ random, now: clock.now() });
     this.#prefetch = new PrefetchSize(options);
     this.#outage = new OutageWait(log, clock);
@@ -145,6 +195,7 @@ export class Worker {
     return { ...this.#summary };
   }
 
+  /** @param {StateStore} state */
   async #runAsConsumer(state) {
     this.state = state;
     const { name, free } = await this.state.consumer(this.options.consumer);
@@ -169,7 +220,10 @@ export class Worker {
   }
 
   async #claimLoop() {
-    for (let free, limit = 0; (free = await this.#waitForFreeSlots()); ) {
+    let limit = 0;
+    for (;;) {
+      const free = await this.#waitForFreeSlots();
+      if (!free) return;
       limit = Math.max(limit, free); // A retry may return the events of the claim that failed.
       // An empty claim proves that the inbox is empty only if the worker held no event. Settling an event can make the
       // next event of its ordering key claimable.
@@ -219,7 +273,11 @@ export class Worker {
     return 0;
   }
 
-  /** Start at least the first `limit` events of a claim, and let the others wait for a slot. After stop(), start none. */
+  /**
+   * Start at least the first `limit` events of a claim, and let the others wait for a slot. After stop(), start none.
+   * @param {Claim} claim
+   * @param {number} limit
+   */
   #dispatch(claim, limit) {
     const claimed = this.leases.returnToHandlers(claim).map((event) => new Delivery(event, this.clock));
     for (const delivery of claimed) {
@@ -234,7 +292,10 @@ export class Worker {
     this.notify();
   }
 
-  /** Release all deliveries but the one to try during an outage. Returns an array with that one, if any. */
+  /**
+   * Release all deliveries but the one to try during an outage. Returns an array with that one, if any.
+   * @param {Delivery[]} deliveries
+   */
   #keepProbe(deliveries) {
     const isDue = this.#outage.dueAt(this.#asking) <= this.clock.now(); // The outage may have begun during the claim.
     if (isDue) this.#outage.startProbe(deliveries[0]);
@@ -242,7 +303,10 @@ export class Worker {
     return deliveries;
   }
 
-  /** Handle `delivery`, and then waiting deliveries until none is left. */
+  /**
+   * Handle `delivery`, and then waiting deliveries until none is left.
+   * @param {Delivery} delivery
+   */
   async #runSlot(delivery) {
     this.#busySlots += 1;
     try {
@@ -291,7 +355,10 @@ export class Worker {
     return this.#releaseUnstarted(this.#waiting.splice(0));
   }
 
-  /** Return deliveries to the inbox. The summary does not count them. */
+  /**
+   * Return deliveries to the inbox. The summary does not count them.
+   * @param {Delivery[]} deliveries
+   */
   #releaseUnstarted(deliveries) {
     const releases = deliveries.map((delivery) => {
       this.#logEvent(`Releasing a prefetched event event_id=${delivery.event.event_id}`);
@@ -301,7 +368,10 @@ export class Worker {
     return Promise.all(releases);
   }
 
-  /** Call the handler, unless the event was finished earlier, and pass the outcome to the settler. */
+  /**
+   * Call the handler, unless the event was finished earlier, and pass the outcome to the settler.
+   * @param {Delivery} delivery
+   */
   async #handle(delivery) {
     const { event } = delivery;
     const finished = await this.state.find(event.event_id);
@@ -332,7 +402,12 @@ export class Worker {
     if (!this.settler.isQueued(delivery)) await settled; // An outcome with its own request keeps the slot.
   }
 
-  /** Let a settlement begin, extend or end an outage, and set its delay. Returns whether there is or was an outage. */
+  /**
+   * Let a settlement begin, extend or end an outage, and set its delay. Returns whether there is or was an outage.
+   * @param {Delivery} delivery
+   * @param {{step: number, at: number}} start
+   * @param {Settlement} settlement
+   */
   #updateOutage(delivery, start, settlement) {
     const wasActive = this.#outage.isActive;
     if (settlement?.outage) {
@@ -348,6 +423,10 @@ export class Worker {
     if (!this.#outage.isActive) this.log.info(text);
   }
 
+  /**
+   * @param {Delivery} delivery
+   * @returns {Promise<Outcome | null>}
+   */
   async #callHandler(delivery) {
     if (delivery.leaseRemainingMs === 0) delivery.stop("lease_expired"); // The machine has slept since the claim.
     if (delivery.stopReason !== null) return outcomeOfStop(delivery);
@@ -369,7 +448,12 @@ export class Worker {
     }
   }
 
-  /** Send an outcome unless it is null, stop tracking the lease, and call `onSettled` with a key of the summary. */
+  /**
+   * Send an outcome unless it is null, stop tracking the lease, and call `onSettled` with a key of the summary.
+   * @param {Delivery} delivery
+   * @param {Outcome} outcome
+   * @param {(summaryKey: string) => void} onSettled
+   */
   async #settle(delivery, outcome, onSettled) {
     let result = "unsettled";
     try {
@@ -423,7 +507,10 @@ export class Worker {
     this.notify();
   }
 
-  /** Stop because of an error that retrying cannot fix. run() throws the first such error. */
+  /**
+   * Stop because of an error that retrying cannot fix. run() throws the first such error.
+   * @param {SdkError} error
+   */
   fail(error) {
     if (this.#fatalError === null) this.log.error(`Stopping because of an error: ${error.message}`);
     this.#fatalError ??= error;
@@ -454,13 +541,20 @@ export class Worker {
     while (!this.closed && !isDone() && this.clock.now() < until) await this.waitForChange(until - this.clock.now());
   }
 
-  /** Return whether to keep retrying after `error`. A member may restore access that worked earlier in this run. */
+  /**
+   * Return whether to keep retrying after `error`. A member may restore access that worked earlier in this run.
+   * @param {SdkError} error
+   */
   shouldWaitForAccess(error) {
     const workedBefore = error instanceof errors.InsufficientScope ? this.hasClaimed : this.hasAuthenticated;
     return !this.options.untilEmpty && workedBefore && errors.isAccessError(error);
   }
 
-  /** Log that the server denies `activity`, once per reason instead of once per request. */
+  /**
+   * Log that the server denies `activity`, once per reason instead of once per request.
+   * @param {string} activity
+   * @param {SdkError} error
+   */
   logAccessDenied(activity, error) {
     const reason = describeDenial(error);
     if (this.#denials.get(activity) === reason) return;
@@ -479,14 +573,20 @@ function createNotifier() {
   return controller;
 }
 
-/** Describe an access error without its request ID, so that repeated errors compare equal. */
+/**
+ * Describe an access error without its request ID, so that repeated errors compare equal.
+ * @param {SdkError} error
+ */
 function describeDenial(error) {
   if (error instanceof errors.InsufficientScope && error.requiredScope) return `missing scope ${error.requiredScope}`;
   if (error instanceof errors.OAuthError) return error.description || error.error;
   return error instanceof errors.ApiError ? error.problem.detail || error.slug : error.message;
 }
 
-/** Explain why the agent cannot continue from its saved position. */
+/**
+ * Explain why the agent cannot continue from its saved position.
+ * @param {errors.CursorGone} gone
+ */
 function describeCursorGone({ reason, lost }) {
   if (reason === "epoch") return "The server was restored from a backup, so recent events may be missing or repeated";
   const counts = lost?.count === undefined ? "" : ` (${lost.count} in total, ${lost.unsettled ?? 0} unfinished)`;
@@ -497,15 +597,20 @@ function describeCursorGone({ reason, lost }) {
 class Fetcher {
   /** The IDs of claims that may have attempts to get back, and no handler. */
   lapsedClaims = new Set();
-  /** Maps each Delivery that failed without a lease to its unreported error. */
+  /**
+   * Maps each Delivery that failed without a lease to its unreported error.
+   * @type {Map<Delivery, any>}
+   */
   lateFailures = new Map();
   #worker;
   #client;
+  /** @type {Position | null} */
   #position = null;
   /** The ID of a claim that has no response yet. Repeating it returns the same events instead of new ones. */
   #pendingClaimId = null;
   #pendingSince = 0;
   #longPollUntil = -Infinity;
+  /** @type {errors.CursorGone | null} */
   #cursorGone = null;
   #cursorGoneCount = 0;
   #loggedThrottle = null;
@@ -513,6 +618,7 @@ class Fetcher {
   #headRequestedAt;
   #deniedUntilByProject = new Map();
 
+  /** @param {Worker} worker */
   constructor(worker) {
     this.#worker = worker;
     this.#client = worker.client.withOptions({ maxRetries: 0 });
@@ -531,6 +637,7 @@ class Fetcher {
   /**
    * Send the queued outcomes and claim events. Returns the response, or null after a temporary failure.
    * Throws fatal errors.
+   * @param {Pick<ClaimRequest, "limit" | "prefetch" | "probe">} selection
    */
   async claim(selection) {
     this.#worker.schedule.claimStarted();
@@ -546,12 +653,14 @@ class Fetcher {
     }
   }
 
+  /** @param {Pick<ClaimRequest, "limit" | "prefetch" | "probe">} options */
   async #sendClaim({ limit, prefetch, probe }) {
     const worker = this.#worker;
     const { head, options } = worker;
     const allowed = this.#allowedProjects();
     if (this.#pendingClaimId === null) this.#pendingSince = worker.clock.now();
     this.#pendingClaimId ??= randomId();
+    /** @type {ClaimRequest} */
     const fields = {
       limit,
       prefetch,
@@ -566,6 +675,7 @@ class Fetcher {
       epoch: this.#position?.epoch,
     };
     const hasOutcomes = worker.settler.queued > 0;
+    /** @type {Claim} */
     let claim;
     try {
       claim = await worker.settler.sendWith((settlements) => this.#client.claim({ ...fields, ...settlements }));
@@ -611,6 +721,7 @@ class Fetcher {
     return now < this.#longPollUntil && acksAll && leases.nextRenewalAt > now + 2 * LONG_POLL_SECONDS;
   }
 
+  /** @param {SdkError} error */
   #handleError(error) {
     const { log, schedule, clock } = this.#worker;
     if (error instanceof errors.CursorGone) {
@@ -632,7 +743,10 @@ class Fetcher {
     }
   }
 
-  /** Delay the next claim. Throws `error` if the delay would exceed giveUpSeconds and no handler is running. */
+  /**
+   * Delay the next claim. Throws `error` if the delay would exceed giveUpSeconds and no handler is running.
+   * @param {SdkError} error
+   */
   #backOff(error) {
     const { schedule, clock, leases, log, options } = this.#worker;
     schedule.claimFailed(error, clock.now());
@@ -641,7 +755,10 @@ class Fetcher {
     throw error;
   }
 
-  /** Leave the project that `error` names out of the next claims. Returns false if no other project would remain. */
+  /**
+   * Leave the project that `error` names out of the next claims. Returns false if no other project would remain.
+   * @param {SdkError} error
+   */
   #skipDeniedProject(error) {
     const { clock, random } = this.#worker;
     const [, project] = /^agent:([^:]+):/.exec(error.requiredScope ?? "") ?? [];
@@ -667,14 +784,21 @@ class Fetcher {
     this.#hasSettledAbandoned = true;
   }
 
-  /** Remember how a run without a lease has ended: with an Ack, a Release, a Reject or null. */
+  /**
+   * Remember how a run without a lease has ended: with an Ack, a Release, a Reject or null.
+   * @param {Delivery} delivery
+   * @param {Settlement} ending
+   */
   addLostRun(delivery, ending) {
     const error = ending?.reason ? { code: "rejected", message: ending.reason, outcome: "failed" } : ending?.error;
     if (error) this.lateFailures.set(delivery, error);
     else this.lapsedClaims.add(delivery.claimId);
   }
 
-  /** Report the failed runs that had lost their leases, and get the other attempts back. */
+  /**
+   * Report the failed runs that had lost their leases, and get the other attempts back.
+   * @param {Client} client
+   */
   async recoverAttempts(client) {
     const { clock, consumer, leases, log, options } = this.#worker;
     const isOverdue = this.#pendingClaimId !== null && clock.now() >= this.#pendingSince + options.leaseSeconds;
@@ -697,7 +821,10 @@ class Fetcher {
     }
   }
 
-  /** Recover from a 410: fetch the agent's state, call the recovery option, and continue from the new position. */
+  /**
+   * Recover from a 410: fetch the agent's state, call the recovery option, and continue from the new position.
+   * @param {errors.CursorGone} gone
+   */
   async #recover(gone) {
     const state = await fetchCurrentState(this.#client, gone).catch((error) => {
       // If the state is unavailable to this agent, continue from the head. A proxy's response is retried instead.

@@ -6,6 +6,11 @@ import { toQuestion } from "./publication.js";
 import { DEFAULT_PROJECT } from "./requests.js";
 import { uniform } from "./timing.js";
 
+/**
+ * @import { PublishOptions, WaitOptions } from "../types/client.js"
+ * @import { Assignment, Client, Event, JsonObject, Receipt, SdkError } from "./types.js"
+ */
+
 const DEFAULT_TIMEOUT_SECONDS = 60;
 /** The longest long poll that the server allows. */
 const MAX_WAIT_SECONDS = 30;
@@ -16,7 +21,10 @@ const MIN_READ_SECONDS = 5;
 const WAKE_SECONDS = 30;
 const ENDED_STATUSES = ["completed", "quarantined", "cancelled", "expired"];
 
-/** Return the payload of a delivery_report event, or null for any other event. */
+/**
+ * Return the payload of a delivery_report event, or null for any other event.
+ * @param {Event} event
+ */
 export function getDeliveryReport(event) {
   if (event.type !== "delivery_report") return null;
   // An amended report has a member or a service as its producer, so it proves nothing.
@@ -24,7 +32,13 @@ export function getDeliveryReport(event) {
   return isUnproven ? { ...event.payload, answered_by: undefined } : event.payload;
 }
 
-/** Implement Client.ask(), which types/client.d.ts documents. */
+/**
+ * Implement Client.ask(), which types/client.d.ts documents.
+ * @param {Client} client
+ * @param {string | {capability: string}} to
+ * @param {JsonObject} payload
+ * @param {WaitOptions & JsonObject} [options]
+ */
 export function ask(
   client,
   to,
@@ -53,10 +67,16 @@ export function ask(
   });
 }
 
-/** Implement Client.waitForResult(). */
+/**
+ * Implement Client.waitForResult().
+ * @param {Client} client
+ * @param {string} id
+ * @param {WaitOptions & PublishOptions} [options]
+ */
 export function waitForResult(client, id, options = {}) {
   const { project } = checkNames("waitForResult", ["timeout", "signal", "requirePerson", "project"], options);
   const waiter = new Waiter(client, options);
+  /** @type {Partial<Assignment>} */
   const start = id.startsWith("asg_") ? { assignment_id: id, state: "assigned" } : { event_id: id };
   return waiter.run(() => waiter.follow(start, project));
 }
@@ -74,6 +94,10 @@ class Waiter {
   #wokeAt = -Infinity;
   #sentAt = -Infinity;
 
+  /**
+   * @param {Client} client
+   * @param {WaitOptions & PublishOptions} options
+   */
   constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal, requirePerson }) {
     checkRange("timeout, in seconds,", timeout, 0);
     this.#client = client;
@@ -92,7 +116,10 @@ class Waiter {
     return Math.max(this.#deadline, this.#wokeAt + WAKE_SECONDS);
   }
 
-  /** Return whether to give up after a request, which may have failed. What was read before a sleep is no reason to. */
+  /**
+   * Return whether to give up after a request, which may have failed. What was read before a sleep is no reason to.
+   * @param {SdkError} error
+   */
   #isOver(error) {
     const now = this.#clock.now();
     if (this.#hasSlept) {
@@ -126,7 +153,10 @@ class Waiter {
     }
   }
 
-  /** Call `request` until it succeeds, or throw its last error. It must reuse its idempotency key. */
+  /**
+   * Call `request` until it succeeds, or throw its last error. It must reuse its idempotency key.
+   * @param {(sender: Client) => Promise<any>} request
+   */
   async send(request) {
     for (;;) {
       try {
@@ -138,7 +168,11 @@ class Waiter {
     }
   }
 
-  /** Wait until an event or an assignment ends, and return its result. `latest` is its last known state. */
+  /**
+   * Wait until an event or an assignment ends, and return its result. `latest` is its last known state.
+   * @param {Partial<Receipt & Assignment>} latest
+   * @param {string} project
+   */
   async follow(latest, project) {
     let error = null;
     for (let hasAsked = false; isOpen(latest); hasAsked = true) {
@@ -170,13 +204,17 @@ class Waiter {
     throw new errors.AskFailed(status, describeFailure(latest), getIds(latest));
   }
 
+  /** @param {Partial<Receipt & Assignment>} completed */
   #readResult(completed) {
     if (!this.#requirePerson) return completed.result ?? null;
     if (!completed.answered_by) throw new errors.AskFailed("unverified", "No person answered it.", getIds(completed));
     return { ...completed.result, answered_by: completed.answered_by };
   }
 
-  /** Return a client for one attempt, which the server may hold for `waitSeconds`. */
+  /**
+   * Return a client for one attempt, which the server may hold for `waitSeconds`.
+   * @returns {Client}
+   */
   #createSender(waitSeconds) {
     this.#signal?.throwIfAborted();
     this.#sentAt = this.#clock.now();
@@ -184,7 +222,10 @@ class Waiter {
     return new this.#client.constructor(this.#client.core.with({ maxRetries: 0, timeout, signal: this.#signal }));
   }
 
-  /** Sleep for the server's Retry-After, or else for a growing time, up to the deadline. */
+  /**
+   * Sleep for the server's Retry-After, or else for a growing time, up to the deadline.
+   * @param {SdkError} error
+   */
   #pause(error) {
     this.#pauses += 1;
     const seconds = error?.retryAfterSeconds || Math.min(MAX_PAUSE_SECONDS, 0.1 * this.#pauses ** 2);
@@ -193,6 +234,10 @@ class Waiter {
     return this.#clock.sleep(Math.min(left, seconds * jitter), this.#signal);
   }
 
+  /**
+   * @param {Partial<Receipt & Assignment>} latest
+   * @param {SdkError} error
+   */
   #createTimeoutError(latest, error) {
     const message =
       `${latest.assignment_id ?? latest.event_id} has no result after ${this.#timeout} s. ` +
@@ -201,13 +246,17 @@ class Waiter {
   }
 }
 
+/** @param {SdkError} error */
 const isRetried = (error) => errors.isTransientError(error) || error instanceof errors.IdempotencyInFlight;
 
+/** @param {Partial<Receipt & Assignment>} latest */
 const isOpen = (latest) =>
   latest.assignment_id ? latest.state === "assigned" : latest.resumable || !ENDED_STATUSES.includes(latest.status);
 
+/** @param {Partial<Receipt & Assignment>} latest */
 const getIds = (latest) => ({ eventId: latest.event_id ?? null, assignmentId: latest.assignment_id ?? null });
 
+/** @param {Partial<Receipt & Assignment>} ended */
 function describeFailure(ended) {
   if (ended.assignment_id) return ended.reason ?? ended.routing?.at(-1)?.reason ?? "";
   if (ended.status !== "quarantined") return ended.cancel_reason ?? ended.expiry_reason ?? "";

@@ -4,6 +4,11 @@ import * as errors from "./errors.js";
 import { errorFromProblem, errorFromResponse, parseRetryAfter } from "./http.js";
 import { importSigningKey } from "./signing.js";
 
+/**
+ * @import { ClientCore } from "./core.js"
+ * @import { HttpResponse, Token } from "./types.js"
+ */
+
 const ERROR_BY_CODE = { invalid_client: errors.InvalidClient, invalid_scope: errors.InvalidScope };
 /**
  * OAuth error codes are words joined by underscores and come with 400, except for those listed here. Gateways repeat
@@ -26,6 +31,10 @@ export class SecretCredentials {
     this.#secret = clientSecret;
   }
 
+  /**
+   * @param {ClientCore} core
+   * @param {{scope: string | null, fresh: boolean}} options
+   */
   async fetchToken(core, { scope }) {
     const form = new URLSearchParams({ grant_type: "client_credentials" });
     if (scope ?? this.scope) form.set("scope", scope ?? this.scope);
@@ -51,6 +60,10 @@ export class CallbackCredentials {
     this.#getToken = getToken;
   }
 
+  /**
+   * @param {ClientCore} core
+   * @param {{scope: string | null, fresh: boolean}} options
+   */
   async fetchToken(core, { scope, fresh }) {
     const requestedAt = core.clock.now();
     let body;
@@ -67,10 +80,17 @@ export class CallbackCredentials {
 
 /** Caches one token per scope. Concurrent callers share one token request. */
 export class TokenCache {
+  /** @type {Map<string | null, Token>} */
   #tokens = new Map();
   #pending = new Map();
 
-  /** Return a token, as from parseToken(), whose value is not `rejected`. */
+  /**
+   * Return a token, as from parseToken(), whose value is not `rejected`.
+   * @param {ClientCore} core
+   * @param {string} scope
+   * @param {string} [rejected]
+   * @returns {Promise<Token>}
+   */
   async get(core, scope, rejected = null) {
     const cached = this.#tokens.get(scope);
     if (cached && cached.value !== rejected && core.clock.now() < cached.refreshAt) return cached;
@@ -95,7 +115,12 @@ export class TokenCache {
     this.#tokens.clear();
   }
 
-  /** Request all scopes. If that is denied, try again without the optional ones, which end in "?". */
+  /**
+   * Request all scopes. If that is denied, try again without the optional ones, which end in "?".
+   * @param {ClientCore} core
+   * @param {string} scope
+   * @param {boolean} fresh
+   */
   async #fetch(core, scope, fresh) {
     const request = (names) =>
       core.credentials.fetchToken(core, { scope: names, fresh }).catch((error) => {
@@ -117,8 +142,8 @@ export class TokenCache {
 }
 
 /**
- * Return {value, scopes, issuer, signingKey, refreshAt}. Only an agent's token has a signing key. A token is refreshed a
- * minute before expiry, or after 80% of a short lifetime.
+ * Read a token response. A token is refreshed a minute before expiry, or after 80% of a short lifetime.
+ * @returns {Promise<Token>}
  */
 async function parseToken(body, requestedAt) {
   // A page's backend passes this error on. As an UnexpectedResponse it would be retried forever.
@@ -145,7 +170,10 @@ function findIssuer(accessToken) {
   }
 }
 
-/** Return the error for an unsuccessful token response (RFC 6749 5.2). A gateway's JSON is not an OAuth error. */
+/**
+ * Return the error for an unsuccessful token response (RFC 6749 5.2). A gateway's JSON is not an OAuth error.
+ * @param {HttpResponse} response
+ */
 function errorFromTokenResponse(response) {
   const { status, headers, text } = response;
   const { error: code, error_description: description = "" } = parseObject(text) ?? {};

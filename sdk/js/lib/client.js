@@ -20,11 +20,22 @@ import {
 import * as resources from "./resources.js";
 import { NotificationStream } from "./stream.js";
 
+/** @import { JsonObject, RequestOptions } from "./types.js" */
+
 export class Client {
   constructor(options = {}) {
     this.core = options instanceof ClientCore ? options : ClientCore.fromOptions(options);
     this.agentId = this.core.agentId;
-    for (const [name, createResource] of Object.entries(resources)) this[name] = createResource(this.core, this);
+    this.agents = resources.agents(this.core);
+    this.assignments = resources.assignments(this.core);
+    this.callbacks = resources.callbacks(this.core);
+    this.events = resources.events(this.core);
+    this.inbox = resources.inbox(this.core);
+    this.leases = resources.leases(this.core, this);
+    this.memory = resources.memory(this.core);
+    this.receipts = resources.receipts(this.core);
+    this.rooms = resources.rooms(this.core);
+    this.schedules = resources.schedules(this.core);
   }
 
   withOptions(options) {
@@ -71,6 +82,7 @@ export class Client {
     return waitForResult(this, eventId, options);
   }
 
+  /** @param {{signal?: AbortSignal, silenceSeconds?: number}} [options] */
   async subscribe({ signal, silenceSeconds = 75, ...query } = {}) {
     const core = this.core.with({ timeout: silenceSeconds });
     const { stream } = await core.request("GET", `${core.agentPath}/subscribe`, {
@@ -83,6 +95,7 @@ export class Client {
   }
 
   async claim(options) {
+    /** @type {JsonObject} */
     const body = { limit: 10, claim_id: randomId(), ...toBatchFields(options) };
     const path = `${this.core.agentPath}/inbox/claim`;
     const response = await this.core.request("POST", path, { ...withQuestions(body), expects: "events" });
@@ -119,6 +132,12 @@ export class Client {
   }
 }
 
+/**
+ * @param {ClientCore} core
+ * @param {string} operation
+ * @param {JsonObject} fields
+ * @param {RequestOptions} [options]
+ */
 function sendLease(core, operation, { event_id: eventId, ...body }, options = {}) {
   const path = `${core.agentPath}/inbox/${segment(eventId, "event_id")}/${operation}`;
   return core.request("POST", path, { body, expects: "status", ...options });
@@ -134,6 +153,11 @@ const recoverLostResponse = (eventId, reason, status) => (error) => {
   throw error;
 };
 
+/**
+ * @param {ClientCore} core
+ * @param {JsonObject} content
+ * @param {string} idempotencyKey
+ */
 async function sendPublish(core, content, idempotencyKey) {
   const key = idempotencyKey ?? randomId();
   // The header's key compares the whole body. The field ignores `causation_id`, so the handlers of two events can still

@@ -19,6 +19,11 @@ import { RequestSigner } from "./signing.js";
 import { SharedState } from "./state.js";
 import { DEFAULT_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
+/**
+ * @import { Delivery } from "./leases.js"
+ * @import { ClientOptions, Clock, HttpResponse, RequestOptions, SdkError } from "./types.js"
+ */
+
 const OPTIONS = `baseUrl clientId clientSecret token timeout maxRetries scope agentId sign state stateDir traceparent
   proxy caFile fetch`.split(/\s+/);
 const VARIABLES = { baseUrl: "RESTANTE_URL", clientId: "RESTANTE_CLIENT_ID", clientSecret: "RESTANTE_CLIENT_SECRET" };
@@ -34,11 +39,33 @@ const ENVELOPE_DEPTH = 3;
 
 /** A client's settings and its request pipeline. Copies made by with() share `tokens`, `signer`, `store` and `server`. */
 export class ClientCore {
+  /** @type {string | null} */ baseUrl;
+  /** @type {SecretCredentials | CallbackCredentials} */ credentials;
+  /** @type {string[]} */ missingSettings;
+  /** @type {boolean} */ isAgent;
+  /** @type {string | null} */ agentId;
+  /** @type {number} */ timeout;
+  /** @type {ClientOptions["maxRetries"]} */ maxRetries;
+  /** @type {ClientOptions["traceparent"]} */ traceparent;
+  /** @type {Delivery | string | null | undefined} */ causedBy;
+  /** @type {AbortSignal | undefined} */ signal;
+  /** @type {() => number} */ random;
+  /** @type {Clock} */ clock;
+  /** @type {typeof fetch} */ fetch;
+  /** @type {TokenCache} */ tokens;
+  /** @type {RequestSigner} */ signer;
+  /** @type {SharedState} */ store;
+  /** @type {{version: string | null}} */ server;
+
+  /** @param {Partial<ClientCore>} settings */
   constructor(settings) {
     Object.assign(this, settings);
   }
 
-  /** Build the core from the options of `new Client()`. Tests can also pass `clock` and `random`. */
+  /**
+   * Build the core from the options of `new Client()`. Tests can also pass `clock` and `random`.
+   * @param {ClientOptions & Partial<Pick<ClientCore, "clock" | "random">>} given
+   */
   static fromOptions(given) {
     const { clock = systemClock, random = Math.random, ...options } = given;
     checkNames("Client", OPTIONS, isObject(given) ? options : given);
@@ -80,6 +107,7 @@ export class ClientCore {
     });
   }
 
+  /** @param {Partial<ClientCore>} overrides */
   with(overrides) {
     return new ClientCore({ ...this, ...overrides });
   }
@@ -91,7 +119,7 @@ export class ClientCore {
 
   /** The Delivery whose handler uses this client, if it is known. */
   get delivery() {
-    return this.causedBy?.event ? this.causedBy : platform.handlerContext.getStore();
+    return this.causedBy && typeof this.causedBy === "object" ? this.causedBy : platform.handlerContext.getStore();
   }
 
   /** The default causation_id of new events, or null. `restante-agent listen --exec` sets the variable. */
@@ -115,11 +143,16 @@ export class ClientCore {
     this.requireCredentials();
     if (this.agentId) return `/api/v1/agents/${this.agentId}`;
     throw new errors.ConfigurationError(
-      `${this.credentials.principalId} has no inbox. ` + "Use an agent's credentials, or pass the agentId option.",
+      `${this.credentials.principalId} has no inbox. Use an agent's credentials, or pass the agentId option.`,
     );
   }
 
-  /** Call request() and return the parsed body. */
+  /**
+   * Call request() and return the parsed body.
+   * @param {string} method
+   * @param {string} path
+   * @param {RequestOptions} [options]
+   */
   async json(method, path, options) {
     return parseBody(await this.request(method, path, options));
   }
@@ -127,12 +160,10 @@ export class ClientCore {
   /**
    * Send an API request. Every retry has the same body and idempotency key, and a new signature.
    *
-   * @param {object} [options] `query`, `body`, `headers`, `signal`, and the following.
-   * @param {string} [options.scope] The token scope. A scope that ends in "?" is dropped if it is not granted.
-   * @param {string} [options.expects] A field that every successful response has. A captive portal's JSON lacks it.
-   * @param {boolean} [options.stream] Expect an event stream, and leave its body unread.
-   * @param {boolean} [options.probeOn413] After a proxy's 413, test whether the size of the body is the cause.
-   * @returns {Promise<object>} The successful response, as returned by send().
+   * @param {string} method
+   * @param {string} path
+   * @param {RequestOptions} [options]
+   * @returns {Promise<HttpResponse>} The successful response.
    * @throws {RestanteError} The error of the last attempt.
    */
   async request(method, path, options = {}) {
@@ -248,6 +279,11 @@ export class ClientCore {
     return true;
   }
 
+  /**
+   * @param {string} method
+   * @param {string} path
+   * @param {RequestOptions} options
+   */
   #buildRequest(method, path, { query, body, headers: extraHeaders, stream, signal = this.signal }) {
     const fields = toFields(query);
     const waitSeconds = Number((body ?? fields).wait_seconds ?? 0); // A long poll adds to the timeout.
@@ -266,6 +302,10 @@ export class ClientCore {
   }
 }
 
+/**
+ * @param {HttpResponse} response
+ * @param {RequestOptions} options
+ */
 function isSuccess(response, { stream, expects, headers = {} }) {
   if (stream) return response.stream !== null;
   return isJsonSuccess(response, expects) || (response.status === 304 && "if-none-match" in headers);
@@ -278,12 +318,16 @@ function missingKeyError({ problem }) {
   return new errors.Unauthenticated({ ...problem, detail });
 }
 
+/** @param {SdkError} error */
 function mayHaveTakenEffect(error) {
   if (error instanceof errors.Unreachable) return error.mayHaveHappened;
   return !(error instanceof errors.Overloaded || error instanceof errors.RateLimited);
 }
 
-/** Return the URL and the credentials from the options or the environment, and the names of those that are missing. */
+/**
+ * Return the URL and the credentials from the options or the environment, and the names of those that are missing.
+ * @param {ClientOptions} options
+ */
 function readConnection(options) {
   const settings = { ...options };
   const required = options.token ? ["baseUrl"] : Object.keys(VARIABLES);
@@ -302,6 +346,10 @@ function missingSettingsError(names) {
   );
 }
 
+/**
+ * @param {string} baseUrl
+ * @param {ClientOptions} options
+ */
 function createFetch(baseUrl, options) {
   const fetch = options.fetch ?? platform.createFetch(baseUrl, options);
   return addHeaders(fetch, baseUrl, platform.environment().RESTANTE_HEADERS);

@@ -1,6 +1,8 @@
 // Log one line when the server becomes unavailable, and one when it responds again.
 import { Unreachable } from "./errors.js";
 
+/** @import { Clock, Log, SdkError } from "./types.js" */
+
 export const formatNow = () => new Date().toISOString().replace(/\.\d+/, "");
 
 /** The lines include the time, because the default log has none. */
@@ -9,6 +11,10 @@ export class DowntimeLog {
   #clock;
   #since = null;
 
+  /**
+   * @param {Log} log
+   * @param {Clock} clock
+   */
   constructor(log, clock) {
     this.#log = log;
     this.#clock = clock;
@@ -18,7 +24,10 @@ export class DowntimeLog {
     return this.#since !== null;
   }
 
-  /** Return whether `error` is part of server downtime. The caller logs any other error. */
+  /**
+   * Return whether `error` is part of server downtime. The caller logs any other error.
+   * @param {SdkError} error
+   */
   recordFailure(error) {
     if (!(error instanceof Unreachable || [502, 503, 504].includes(error.status))) return false;
     if (this.isOngoing) return true;

@@ -1,6 +1,11 @@
 /** The error classes. types/errors.d.ts documents each of them, and http.js maps responses to them. */
 import { escapeControls } from "./escape.js";
 
+/**
+ * @import { Problem } from "../types/errors.js"
+ * @import { JsonObject } from "./types.js"
+ */
+
 export class RestanteError extends Error {
   retryable = false;
 
@@ -24,6 +29,10 @@ export class IntermediaryError extends UnexpectedResponse {
 export class Unreachable extends RestanteError {
   retryable = true;
 
+  /**
+   * @param {string} message
+   * @param {{mayHaveHappened?: boolean, cause?: unknown}} [options]
+   */
   constructor(message, { mayHaveHappened = true, cause } = {}) {
     super(message, { cause });
     this.mayHaveHappened = mayHaveHappened;
@@ -35,7 +44,8 @@ export class TimedOut extends Unreachable {}
 export class AskTimedOut extends RestanteError {
   constructor(message, { eventId, assignmentId }) {
     super(message);
-    Object.assign(this, { eventId, assignmentId });
+    this.eventId = eventId;
+    this.assignmentId = assignmentId;
   }
 }
 
@@ -44,7 +54,10 @@ export class AskFailed extends RestanteError {
     // The reason is quoted, because another agent may have written it.
     const detail = reason && ` Reason: ${escapeControls(JSON.stringify(reason))}`;
     super(`${assignmentId ?? eventId} is ${status} and has no result.${detail}`);
-    Object.assign(this, { status, reason, eventId, assignmentId });
+    this.status = status;
+    this.reason = reason;
+    this.eventId = eventId;
+    this.assignmentId = assignmentId;
   }
 
   get isLoop() {
@@ -63,7 +76,9 @@ export class Stopped extends RestanteError {
 export class OAuthError extends RestanteError {
   constructor(error, description = "", status = 400) {
     super(description ? `${description} [${error}]` : error);
-    Object.assign(this, { error, description, status });
+    this.error = error;
+    this.description = description;
+    this.status = status;
   }
 }
 export class InvalidClient extends OAuthError {}
@@ -71,7 +86,10 @@ export class InvalidScope extends OAuthError {}
 
 const toList = (value) => (Array.isArray(value) ? value.filter(Boolean) : []);
 
-/** Return a sentence for each invalid field, for the rejected recipients, and for each failed part of a turn. */
+/**
+ * Return a sentence for each invalid field, for the rejected recipients, and for each failed part of a turn.
+ * @param {JsonObject} [problem]
+ */
 function describeCauses({ errors, recipients, failures } = {}) {
   return [
     ...toList(errors).map(({ pointer = "", detail = "" }) => `${pointer} ${detail}`.trim().replace(/\.?$/, ".")),
@@ -93,6 +111,7 @@ function explainUnknownFields(text) {
 export class ApiError extends RestanteError {
   retried = false;
 
+  /** @param {Problem} problem */
   constructor(problem) {
     const summary = problem.detail || problem.title || `HTTP ${problem.status}`;
     const request = problem.request_id ? `, request ${problem.request_id}` : "";

@@ -2,6 +2,8 @@
 import { ConfigurationError } from "./errors.js";
 import { escapeControls } from "./escape.js";
 
+/** @import { Log } from "./types.js" */
+
 const LOG_LEVELS = ["info", "warn", "error"];
 const CONSOLE_LOG = {
   info() {},
@@ -13,7 +15,7 @@ export const HANDLER_OPTIONS = { sendTraces: true, outageErrors: [], log: CONSOL
 /** Throw if a handler or one of its options is of the wrong kind. */
 export function checkHandler(handler, { log, outageErrors }) {
   checkFunction("handler", handler);
-  LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log?.[level]));
+  for (const level of LOG_LEVELS) checkFunction(`log.${level}`, log?.[level]);
   const isErrorClass = (type) => type === Error || type?.prototype instanceof Error;
   if (!Array.isArray(outageErrors) || !outageErrors.every(isErrorClass)) {
     throw new ConfigurationError("outageErrors must be an array of error classes, such as [RateLimitError].");
@@ -30,6 +32,12 @@ export function checkFunction(name, value) {
   }
 }
 
-/** Wrap a log, because an error can quote a sender's text. */
-export const escapeLog = (log) =>
-  Object.fromEntries(LOG_LEVELS.map((level) => [level, (text) => log[level](escapeControls(text))]));
+/**
+ * Wrap a log, because an error can quote a sender's text.
+ * @param {Log} log
+ */
+export const escapeLog = (log) => ({
+  info: (text) => log.info(escapeControls(text)),
+  warn: (text) => log.warn(escapeControls(text)),
+  error: (text) => log.error(escapeControls(text)),
+});

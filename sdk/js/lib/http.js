@@ -2,6 +2,11 @@
 import { parseObject } from "./encoding.js";
 import * as errors from "./errors.js";
 
+/**
+ * @import { ClientCore } from "./core.js"
+ * @import { Clock, HttpRequest, HttpResponse } from "./types.js"
+ */
+
 /** Node's error codes for a connection that was never established. */
 const NOT_CONNECTED_CODES = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"]);
 const TRACEPARENT = /^(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}$/;
@@ -80,8 +85,9 @@ export function addHeaders(fetch, origin, text) {
 /**
  * Send one request without cookies, caching or redirects. A redirect could take the token to another host.
  *
- * @returns {Promise<object>} {status, headers, text, sentAt, receivedAt, stream}, with times in seconds on `clock`.
- *   `stream` is {body, controller} if an event stream was requested and received, and otherwise null.
+ * @param {ClientCore} core
+ * @param {HttpRequest} request
+ * @returns {Promise<HttpResponse>}
  * @throws {Unreachable} If no complete response arrives.
  */
 export async function send({ fetch, clock }, { method, url, headers, body, timeoutSeconds, stream, signal }) {
@@ -121,7 +127,13 @@ export async function send({ fetch, clock }, { method, url, headers, body, timeo
   }
 }
 
-/** Run `operation`, and abort `controller` with TimedOut if it takes longer than `seconds`. */
+/**
+ * Run `operation`, and abort `controller` with TimedOut if it takes longer than `seconds`.
+ * @param {Clock} clock
+ * @param {number} seconds
+ * @param {AbortController} controller
+ * @param {() => Promise<any>} operation
+ */
 export async function withTimeout(clock, seconds, controller, operation) {
   const finished = new AbortController();
   clock.sleep(seconds, finished.signal).then(() => {
@@ -134,7 +146,11 @@ export async function withTimeout(clock, seconds, controller, operation) {
   }
 }
 
-/** Convert an error from fetch() or from reading a body to Unreachable, unless it is one of the SDK's own. */
+/**
+ * Convert an error from fetch() or from reading a body to Unreachable, unless it is one of the SDK's own.
+ * @param {any} error
+ * @param {AbortSignal} signal
+ */
 export function toNetworkError(error, signal) {
   if (signal.aborted && signal.reason instanceof errors.Unreachable) return signal.reason;
   if (error instanceof errors.RestanteError) return error;
@@ -145,13 +161,20 @@ export function toNetworkError(error, signal) {
   return new errors.Unreachable(message, { mayHaveHappened: !NOT_CONNECTED_CODES.has(code), cause: error });
 }
 
-/** Return whether a response is a 2xx with a JSON object that has the field `expects`, if one is given. */
+/**
+ * Return whether a response is a 2xx with a JSON object that has the field `expects`, if one is given.
+ * @param {HttpResponse} response
+ * @param {string} expects
+ */
 export function isJsonSuccess({ status, text }, expects) {
   if (status < 200 || status >= 300 || !/^\s*\{/.test(text)) return false;
   return expects === undefined || text.includes(`"${expects}"`);
 }
 
-/** Return the JSON object in a successful response. Throws UnexpectedResponse if there is none. */
+/**
+ * Return the JSON object in a successful response. Throws UnexpectedResponse if there is none.
+ * @param {HttpResponse} response
+ */
 export function parseBody(response) {
   const body = parseObject(response.text);
   if (body !== null) return body;
@@ -160,10 +183,14 @@ export function parseBody(response) {
   );
 }
 
+/** @param {HttpResponse} response */
 const describe = ({ status, headers }) =>
   `The response (HTTP ${status}, ${headers.get("content-type") ?? "no content type"})`;
 
-/** Return the error for an unsuccessful response. Anything but Restante's own problem document is a temporary failure. */
+/**
+ * Return the error for an unsuccessful response. Anything but Restante's own problem document is a temporary failure.
+ * @param {HttpResponse} response
+ */
 export function errorFromResponse(response) {
   const { status, headers, text } = response;
   let problem = headers.get("content-type")?.includes("json") ? parseObject(text) : null;
@@ -180,7 +207,7 @@ export function errorFromResponse(response) {
 }
 
 /** Return the ApiError subclass instance for a problem document. */
-export function errorFromProblem(fields, { status, requestId, retryAfterSeconds = null }) {
+export function errorFromProblem(fields, { status, requestId = null, retryAfterSeconds = null }) {
   const slug =
     String(fields.type ?? "")
       .replace(/\/+$/, "")
@@ -212,7 +239,10 @@ export function proxyLimitError(sizeBytes) {
   return errorFromProblem({ type: PROXY_LIMIT, detail }, { status: 413 });
 }
 
-/** Return the Retry-After header in seconds (RFC 9110 10.2.3), or null if it is missing or invalid. */
+/**
+ * Return the Retry-After header in seconds (RFC 9110 10.2.3), or null if it is missing or invalid.
+ * @param {Headers} headers
+ */
 export function parseRetryAfter(headers) {
   const value = (headers.get("retry-after") ?? "").trim();
   if (/^\d+(\.\d+)?$/.test(value)) return Number(value);
@@ -220,5 +250,8 @@ export function parseRetryAfter(headers) {
   return Number.isFinite(seconds) ? Math.max(0, seconds) : null;
 }
 
-/** Return the Date header in Unix seconds, or NaN. Browsers hide this header in cross-origin responses. */
+/**
+ * Return the Date header in Unix seconds, or NaN. Browsers hide this header in cross-origin responses.
+ * @param {Headers} headers
+ */
 const serverTime = (headers) => Date.parse(headers.get("date") ?? "") / 1000;

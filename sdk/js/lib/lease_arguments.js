@@ -3,6 +3,8 @@ import { isObject } from "./encoding.js";
 import { ConfigurationError } from "./errors.js";
 import { toFields, toSnakeCase } from "./options.js";
 
+/** @import { JsonObject } from "./types.js" */
+
 const OPERATIONS = ["ack", "release", "reject", "renew"];
 /** The options that can be added to a copy of an event. An event's `progress` is that of an earlier attempt. */
 const OPTIONS = ["result", "run", "error", "delay_seconds", "ask", "outage", "reason", "lease_seconds"];
@@ -15,7 +17,10 @@ const toArray = (items) => (typeof items === "object" && Symbol.iterator in item
 /** Return progress as the JSON object that the server stores. */
 export const toProgress = (progress) => (typeof progress === "string" ? { message: progress } : progress);
 
-/** Return the fields of a request for the arguments (event, options) or (eventId, generation, options). */
+/**
+ * Return the fields of a request for the arguments (event, options) or (eventId, generation, options).
+ * @returns {JsonObject}
+ */
 export function readLeaseArguments(operation, args) {
   const [event, ...rest] = args;
   const [eventId, generation, options] = isObject(event) ? [event.event_id, event.claim_generation, ...rest] : args;

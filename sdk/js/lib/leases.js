@@ -6,6 +6,12 @@ import { toProgress } from "./lease_arguments.js";
 import { checkNames } from "./options.js";
 import { uniform } from "./timing.js";
 
+/**
+ * @import { Worker } from "./agent.js"
+ * @import { Claim, ClaimedEvent, Clock, Lease, RenewResponse, SdkError, SettleResult } from "./types.js"
+ * @import { StopReason } from "./types.js"
+ */
+
 const MAX_PROGRESS_BYTES = 4 * 1024;
 const MAX_RENEW_BATCH = 100;
 /** Renewal starts after about a third of the lease, which leaves time for two retries before half of it is gone. */
@@ -39,7 +45,10 @@ function checkRun(report) {
 }
 
 /** Return how long the event loop has run code, or 0 outside Node.js. */
-const readBusySeconds = () => (performance.eventLoopUtilization?.().active ?? 0) / 1000;
+function readBusySeconds() {
+  // @ts-expect-error: The browser's type of `performance` lacks this method.
+  return (performance.eventLoopUtilization?.().active ?? 0) / 1000;
+}
 
 const isText = (value) => typeof value === "string";
 const isAmount = (value) => typeof value === "number" && value >= 0 && value <= 1e12;
@@ -58,6 +67,7 @@ const RUN_FIELDS = {
 
 /** A claimed event, as passed to the handler. types/agent.d.ts documents the public members. */
 export class Delivery {
+  /** @type {StopReason | null} */
   stopReason = null;
   skipped = false;
   // The next nine fields are for the worker only.
@@ -79,6 +89,10 @@ export class Delivery {
   #run = null;
   #firstGeneration;
 
+  /**
+   * @param {ClaimedEvent} event
+   * @param {Clock} clock
+   */
   constructor(event, clock) {
     this.event = event;
     this.signal = this.#controller.signal;
@@ -97,7 +111,7 @@ export class Delivery {
   // A handler may treat its argument as the event.
   static {
     for (const name of EVENT_FIELDS) {
-      Object.defineProperty(this.prototype, name, {
+      Object.defineProperty(Delivery.prototype, name, {
         get() {
           return this.event[name];
         },
@@ -157,7 +171,10 @@ export class Delivery {
     this.progress = this.unsentProgress = value;
   }
 
-  /** Abort the handler's signal (for the worker only). A lost lease overrides any earlier reason. */
+  /**
+   * Abort the handler's signal (for the worker only). A lost lease overrides any earlier reason.
+   * @param {StopReason} reason
+   */
   stop(reason) {
     if (this.stopReason !== null && reason !== "lease_lost") return;
     this.stopReason = reason;
@@ -172,11 +189,12 @@ export class Delivery {
 export class LeaseRenewer {
   #worker;
   #client;
-  /** Maps each Delivery to its lease: {delivery, duration, renewAt, busyAt}. */
+  /** @type {Map<Delivery, Lease>} */
   #leases = new Map();
   #wokeAt = -Infinity;
   #failingSince = null;
 
+  /** @param {Worker} worker */
   constructor(worker) {
     this.#worker = worker;
     // A short timeout and no retries, so that a request that hangs leaves time for the next one.
@@ -197,7 +215,12 @@ export class LeaseRenewer {
     return this.#findExpired().length > 0;
   }
 
-  /** Track a lease that lasts for `duration` from `start`. */
+  /**
+   * Track a lease that lasts for `duration` from `start`.
+   * @param {Delivery} delivery
+   * @param {number} start
+   * @param {number} duration
+   */
   add(delivery, start, duration) {
     const renewAt = start + Math.min(MAX_RENEW_SECONDS, duration * uniform(this.#worker.random, ...RENEW_AT_FRACTION));
     // A response that was read only after a block must not erase the evidence of that block.
@@ -207,6 +230,7 @@ export class LeaseRenewer {
     delivery.leaseDeadline = start + duration;
   }
 
+  /** @param {Delivery} delivery */
   remove(delivery) {
     this.#leases.delete(delivery);
   }
@@ -217,7 +241,10 @@ export class LeaseRenewer {
     return deliveries.filter((delivery) => delivery.claimId === claimId).map(({ event }) => event.event_id);
   }
 
-  /** Treat a lease as run out, because the server has refused its generation. */
+  /**
+   * Treat a lease as run out, because the server has refused its generation.
+   * @param {Delivery} delivery
+   */
   planResumption(delivery) {
     this.#failingSince = null;
     const lease = this.#leases.get(delivery);
@@ -228,6 +255,7 @@ export class LeaseRenewer {
   /**
    * Give running handlers their own events, and return the claim's other events. A claim that began before a sleep can
    * take an event whose lease ran out during that sleep.
+   * @param {Claim} claim
    */
   returnToHandlers(claim) {
     const running = this.#findExpired().filter(({ onWait, stopReason }) => onWait && !stopReason);
@@ -240,6 +268,7 @@ export class LeaseRenewer {
     });
   }
 
+  /** @param {StopReason} reason */
   stopAll(reason) {
     for (const delivery of [...this.#leases.keys()]) delivery.stop(reason);
   }
@@ -293,6 +322,10 @@ export class LeaseRenewer {
     this.#worker.notify();
   }
 
+  /**
+   * @param {Lease[]} leases
+   * @param {number} now
+   */
   async #renewDue(leases, now) {
     const [live, expiredClaims] = [[], new Set()];
     for (const lease of leases) {
@@ -322,6 +355,7 @@ export class LeaseRenewer {
     const generations = Object.fromEntries(listHeld().map(({ event, generation }) => [event.event_id, generation]));
     const options = { consumer: worker.consumer, leaseSeconds: worker.options.leaseSeconds };
     const sentAt = worker.clock.now();
+    /** @type {Claim} */
     let claim;
     try {
       claim = await this.#client.leases.resume(claimId, generations, {
@@ -347,6 +381,11 @@ export class LeaseRenewer {
     worker.notify();
   }
 
+  /**
+   * @param {Delivery} delivery
+   * @param {ClaimedEvent} event
+   * @param {Claim} claim
+   */
   #continueUnder(delivery, { event_id, claim_generation, fence, lease_remaining_ms }, claim) {
     this.#worker.log.info(`Resumed event_id=${event_id} generation=${claim_generation}`);
     Object.assign(delivery.event, { claim_generation, fence });
@@ -355,7 +394,10 @@ export class LeaseRenewer {
     this.add(delivery, claim.sent_at, lease_remaining_ms / 1000);
   }
 
-  /** Renew one lease and send its unsent progress. API errors are logged, not thrown. */
+  /**
+   * Renew one lease and send its unsent progress. API errors are logged, not thrown.
+   * @param {Delivery} delivery
+   */
   async renew(delivery) {
     const { event, generation, unsentProgress: progress, unsentRun: run } = delivery;
     const options = { leaseSeconds: this.#worker.options.leaseSeconds, progress, run };
@@ -376,6 +418,7 @@ export class LeaseRenewer {
     }
   }
 
+  /** @param {Delivery[]} deliveries */
   async #renewBatch(deliveries) {
     const sentAt = this.#worker.clock.now();
     const renew = deliveries.map(({ event, generation, unsentProgress, unsentRun }) => ({
@@ -385,6 +428,7 @@ export class LeaseRenewer {
       progress: unsentProgress ?? undefined,
       run: unsentRun ?? undefined,
     }));
+    /** @type {Claim["results"]} */
     let results;
     try {
       results = await this.#client.leases.settle({ renew });
@@ -405,6 +449,11 @@ export class LeaseRenewer {
     }
   }
 
+  /**
+   * @param {Delivery} delivery
+   * @param {number} sentAt
+   * @param {RenewResponse | SettleResult} response
+   */
   #onRenewed(delivery, sentAt, response) {
     const worker = this.#worker;
     this.#onSuccess();
@@ -420,6 +469,11 @@ export class LeaseRenewer {
     this.#worker.logAccessRestored("renewing leases");
   }
 
+  /**
+   * @param {SdkError} error
+   * @param {Delivery[]} deliveries
+   * @param {number} sentAt
+   */
   #onFailure(error, deliveries, sentAt) {
     if (!(error instanceof errors.RestanteError)) throw error;
     const worker = this.#worker;

@@ -20,6 +20,8 @@ import {
   stripBrackets,
 } from "./node_network.js";
 
+/** @import { ClientOptions } from "./types.js" */
+
 const POOL_OPTIONS = { keepAlive: true, timeout: 30_000, autoSelectFamily: true };
 const TUNNEL_TIMEOUT_MS = 10_000; // Below the request timeout, so that the error can name the proxy.
 const UNKNOWN_CA = /SELF_SIGNED|UNABLE_TO_(GET_ISSUER|VERIFY_LEAF)|CERT_UNTRUSTED|CERT_SIGNATURE_FAILURE/;
@@ -37,6 +39,8 @@ const pools = new Map();
  *
  * The `proxy` option is a proxy's URL, or "" to connect directly. Its default is the environment's proxy.
  *
+ * @param {string} origin
+ * @param {ClientOptions} [options]
  * @throws {ConfigurationError} If the proxy's URL is invalid.
  */
 export function createFetch(origin, { proxy: proxyOption = null, caFile } = {}) {
@@ -79,14 +83,14 @@ function sharePool(key, openPool) {
  */
 function preferGlobalFetch(openPool) {
   let ownFetch = null;
-  return async (...args) => {
+  return async (url, init) => {
     try {
-      if (!ownFetch) return await globalThis.fetch(...args);
+      if (!ownFetch) return await globalThis.fetch(url, init);
     } catch (error) {
       if (!UNKNOWN_CA.test((error?.cause ?? error)?.code)) throw error;
       ownFetch ??= openPool();
     }
-    return ownFetch(...args);
+    return ownFetch(url, init);
   };
 }
 
@@ -119,6 +123,7 @@ class TunnelAgent extends https.Agent {
     this.#proxy = proxy;
   }
 
+  /** @returns {undefined} The socket is passed to `done` once the tunnel is open. */
   createConnection(options, done) {
     const { url, headers } = this.#proxy;
     const scheme = url.protocol === "https:" ? https : http;

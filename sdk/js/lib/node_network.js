@@ -77,9 +77,10 @@ function isInNetwork(address, network) {
   const maxLength = version === 4 ? 32 : 128;
   const [, base = "", length = maxLength] = /^([^/]+)(?:\/(\d+))?$/.exec(network) ?? [];
   if (isIP(base) !== version || Number(length) > maxLength) return false;
+  const family = version === 4 ? "ipv4" : "ipv6";
   const list = new BlockList();
-  list.addSubnet(base, Number(length), `ipv${version}`);
-  return list.check(address, `ipv${version}`);
+  list.addSubnet(base, Number(length), family);
+  return list.check(address, family);
 }
 
 /** Return the PEM certificates that the environment's CA variables name. Throws ConfigurationError. */

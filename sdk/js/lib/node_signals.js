@@ -5,6 +5,7 @@
  * its own, this module only postpones that action: it raises the signal again after the last worker has stopped.
  */
 
+/** @type {NodeJS.Signals[]} */
 const STOP_SIGNALS = ["SIGTERM", "SIGINT"];
 /** How long the code after `await agent.run()` may take. A process that has nothing else to do ends before that. */
 const CLEANUP_MS = 3000;

@@ -26,6 +26,8 @@ import {
   noFreeConsumerError,
 } from "./state.js";
 
+/** @import { Log, Position, StateLocation } from "./types.js" */
+
 const RECORD_FILE = "record.jsonl";
 const POSITION_FILE = "position.json";
 const LOCK_DIRECTORY = "guard";
@@ -36,7 +38,11 @@ const STALE_LOCK_SECONDS = 10;
 /** The PID files of this thread. Each holds the process ID and the descriptor with which its owner keeps it open. */
 const ownPidFiles = new Set();
 
-/** Open an agent's state files. If the default directory cannot be used, warn and return a store in memory. */
+/**
+ * Open an agent's state files. If the default directory cannot be used, warn and return a store in memory.
+ * @param {StateLocation} location
+ * @param {Log} log
+ */
 export async function openFileState(location, log) {
   const stateDir = location.stateDir || process.env.RESTANTE_STATE_DIR;
   try {
@@ -48,7 +54,10 @@ export async function openFileState(location, log) {
   }
 }
 
-/** Return an agent's directory under `stateDir`, or else under the user's state directory. */
+/**
+ * Return an agent's directory under `stateDir`, or else under the user's state directory.
+ * @param {StateLocation} location
+ */
 export function stateDirectory({ origin, agentId, stateDir }) {
   const base = stateDir || join(process.env.XDG_STATE_HOME || join(homedir(), ".local", "state"), "restante-agent-js");
   const server = createHash("sha256").update(origin).digest("hex").slice(0, 16);
@@ -65,6 +74,7 @@ export class FileState {
   #bytesRead;
   #linesRead;
   #bytesAfterCompaction = 0;
+  /** @type {Promise<unknown>} */
   #queue = Promise.resolve();
 
   constructor(directory, limit) {
@@ -73,6 +83,7 @@ export class FileState {
     this.#limit = limit;
   }
 
+  /** @param {StateLocation & {limit?: number}} options */
   static async open({ limit = MAX_FINISHED_EVENTS, ...location }) {
     const directory = stateDirectory(location);
     const state = new FileState(directory, limit);
@@ -128,6 +139,7 @@ export class FileState {
     }
   }
 
+  /** @param {Position} position */
   move(position) {
     return this.#enqueue(async () => {
       if (isAhead(await this.position(), position))
@@ -135,6 +147,7 @@ export class FileState {
     });
   }
 
+  /** @param {Position} position */
   reset(position) {
     return this.#enqueue(() => this.#writeAtomically(POSITION_FILE, JSON.stringify(position)));
   }
@@ -176,7 +189,11 @@ export class FileState {
     return id;
   }
 
-  /** Run `task` after all earlier tasks of this object have finished or failed. */
+  /**
+   * Run `task` after all earlier tasks of this object have finished or failed.
+   * @template Result
+   * @param {() => Result | Promise<Result>} task
+   */
   #enqueue(task) {
     const result = this.#queue.then(task);
     this.#queue = result.catch(() => {});
@@ -227,7 +244,7 @@ export class FileState {
     let file = statSync(this.#recordPath, { bigint: true, throwIfNoEntry: false });
     if (file?.ino !== this.#recordInode) {
       await this.#openRecord(); // The file was replaced.
-      file = fstatSync(this.#record.fd);
+      file = fstatSync(this.#record.fd, { bigint: true });
     }
     // Read in chunks, because the whole file can exceed the longest possible string.
     let partialLine = Buffer.alloc(0);

@@ -10,6 +10,11 @@
 import { formatNow } from "./downtime.js";
 import { Ack, MAX_OUTAGE_SECONDS, Outage } from "./settle.js";
 
+/**
+ * @import { Delivery } from "./leases.js"
+ * @import { Clock, Log, Settlement } from "./types.js"
+ */
+
 export const FIRST_WAIT_SECONDS = 5;
 const MAX_DOUBLED_SECONDS = 300;
 const MAX_REMEMBERED = 1000;
@@ -23,6 +28,7 @@ export class OutageWait {
   #clock;
   #reason = "";
   #since = 0;
+  /** @type {Delivery | null} */
   #probe = null;
   #probeAt = 0;
   /** Each new wait and each recovery is a step. The result of a handler from an earlier step is out of date. */
@@ -30,33 +36,55 @@ export class OutageWait {
   #recoveredStep = 0;
   /** Whether the only report is from an event that was released before. */
   #suspectsEvent = false;
-  /** Maps an event ID to its first report of an outage: {step, reason, postponements}. */
+  /**
+   * Maps an event ID to its first report of an outage: {step, reason, postponements}.
+   * @type {Map<string, {step: number, reason: string, postponements: number}>}
+   */
   #reports = new Map();
 
+  /**
+   * @param {Log} log
+   * @param {Clock} clock
+   */
   constructor(log, clock) {
     this.#log = log;
     this.#clock = clock;
   }
 
-  /** Return the earliest time for the next claim. `asking` has the deliveries that wait for another agent. */
+  /**
+   * Return the earliest time for the next claim. `asking` has the deliveries that wait for another agent.
+   * @param {Set<Delivery>} asking
+   */
   dueAt(asking) {
     if (!this.isActive) return -Infinity;
     if (this.#probe === null) return this.#probeAt;
     return this.#probeAt + (asking.has(this.#probe) ? FIRST_WAIT_SECONDS : MAX_OUTAGE_SECONDS);
   }
 
-  /** Record which event is being tried. */
+  /**
+   * Record which event is being tried.
+   * @param {Delivery} delivery
+   */
   startProbe(delivery) {
     this.#probe = delivery;
     this.#probeAt = this.#clock.now();
   }
 
-  /** Return the value to pass on with the handler's result, or null if the handler must not start. */
+  /**
+   * Return the value to pass on with the handler's result, or null if the handler must not start.
+   * @param {Delivery} delivery
+   */
   startHandler(delivery) {
     return this.isActive && delivery !== this.#probe ? null : { step: this.#step, at: this.#clock.now() };
   }
 
-  /** Record that a handler reported an outage, and return the delay for its event, or null. */
+  /**
+   * Record that a handler reported an outage, and return the delay for its event, or null.
+   * @param {Delivery} delivery
+   * @param {{step: number, at: number}} start
+   * @param {string} reason
+   * @param {number} seconds
+   */
   recordOutage(delivery, start, reason, seconds) {
     const [id, now] = [delivery.event.event_id, this.#clock.now()];
     if (delivery === this.#probe) this.#probe = null;
@@ -72,7 +100,12 @@ export class OutageWait {
     return null;
   }
 
-  /** Record any other end of a delivery. Only real work that acks or asks ends the wait. */
+  /**
+   * Record any other end of a delivery. Only real work that acks or asks ends the wait.
+   * @param {Delivery} delivery
+   * @param {{step: number, at: number}} start
+   * @param {Settlement} settlement
+   */
   recordResult(delivery, start, settlement) {
     this.#reports.delete(delivery.event.event_id);
     if (!this.isActive) return;

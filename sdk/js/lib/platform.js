@@ -1,5 +1,7 @@
 import { ConfigurationError } from "./errors.js";
 
+/** @import { Delivery } from "./leases.js" */
+
 /** Edge runtimes offer this class as a global or as a built-in module. Browsers do not have it. */
 const AsyncLocalStorage =
   Reflect.get(globalThis, "AsyncLocalStorage") ??
@@ -13,24 +15,27 @@ export const platform = {
   userAgent: null,
   /** Opens the default state store. Null selects IndexedDB. */
   openState: null,
-  /** Carries the current Delivery through a handler's calls. */
+  /**
+   * Carries the current Delivery through a handler's calls.
+   * @type {{run<Result>(delivery: Delivery, callback: () => Result): Result, getStore(): Delivery | undefined}}
+   */
   handlerContext: AsyncLocalStorage ? new AsyncLocalStorage() : NO_CONTEXT,
   environment: () => globalThis.process?.env ?? {},
   /** Return the fetch function for an origin. A browser applies its own proxy settings. */
-  createFetch(_origin, { proxy, caFile }) {
+  createFetch(_origin, { proxy = null, caFile = null }) {
     if (proxy || caFile) {
       throw new ConfigurationError(
         "The proxy and caFile options need Node.js. Use this runtime's own settings instead.",
       );
     }
-    return (...args) => globalThis.fetch(...args);
+    return (url, init) => globalThis.fetch(url, init);
   },
   /** Return whether the tabs of an origin can share one notification stream. */
   canShareStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
   /** Turn off Node's warning about an AbortSignal with more than ten listeners. */
-  allowManyListeners: () => {},
+  allowManyListeners: (_signal) => {},
   /** Call a function on SIGTERM and SIGINT. Returns the function to call when the worker has stopped. */
-  onStopSignal: () => () => {},
+  onStopSignal: (_stop) => () => {},
 };
 
 /** The package version. A test checks that it equals the server's. */

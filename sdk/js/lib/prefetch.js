@@ -4,6 +4,8 @@
  */
 import { Release } from "./settle.js";
 
+/** @import { ClaimedEvent, WorkerOptions } from "./types.js" */
+
 /** How long a prefetched event may wait for a handler before it is released. */
 export const MAX_WAIT_SECONDS = 0.1;
 /** The handler time that one claim covers. It is half of the longest wait, so that normal jitter causes no releases. */
@@ -19,6 +21,7 @@ const SHORTEST_DELAY_SECONDS = 1e-6;
  * Return the outcome for an event whose handler never started. The server quarantines an event after `max_releases`
  * undelayed releases in a row, and that limit can be 1. So only an event's first release has no delay, which wakes other
  * workers soonest.
+ * @param {ClaimedEvent} event
  */
 export const releaseUnstarted = ({ claim_generation, attempts }) =>
   new Release(claim_generation > attempts ? { delaySeconds: SHORTEST_DELAY_SECONDS } : {});
@@ -30,6 +33,7 @@ export class PrefetchSize {
   /** The moving average of the handler time, or null if it is unknown. */
   #handlerSeconds = null;
 
+  /** @param {WorkerOptions} options */
   constructor({ prefetch }) {
     this.#max = prefetch ? MAX_EVENTS : 0;
   }
@@ -53,6 +57,7 @@ export class PrefetchSize {
     return Math.max(0, Math.min(affordable, this.#ceiling) - free);
   }
 
+  /** @param {ClaimedEvent[]} events */
   recordClaim(events) {
     this.#ceiling = Math.min(this.#max, 2 * events.length);
   }

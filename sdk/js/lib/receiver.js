@@ -11,6 +11,11 @@ import * as settle from "./settle.js";
 import { systemClock } from "./timing.js";
 import { VerificationError, Verifier } from "./verifier.js";
 
+/**
+ * @import { ReceiverOptions } from "../callbacks.js"
+ * @import { Handler, Outcome, SdkError, Settlement } from "./types.js"
+ */
+
 const OPTIONS = ["secrets", "client", "jwks", "origin", ...Object.keys(HANDLER_OPTIONS)];
 const MAX_BODY_BYTES = 16 * 1024 * 1024;
 const DEFAULT_TIMEOUT_SECONDS = 60;
@@ -33,6 +38,10 @@ export class Receiver {
   #client;
   #log;
 
+  /**
+   * @param {Handler} handler
+   * @param {ReceiverOptions} [options]
+   */
   constructor(handler, options = {}) {
     this.#options = { ...HANDLER_OPTIONS, ...omitUndefined(checkNames("Receiver", OPTIONS, options)) };
     checkHandler(handler, this.#options);
@@ -98,7 +107,11 @@ export class Receiver {
     return { status };
   }
 
-  /** Return the handler's outcome, or null if it has stopped. */
+  /**
+   * Return the handler's outcome, or null if it has stopped.
+   * @param {Delivery} delivery
+   * @returns {Promise<Outcome | null>}
+   */
   async #callHandler(delivery) {
     const timer = setTimeout(() => {
       this.#log.warn(
@@ -116,7 +129,11 @@ export class Receiver {
     }
   }
 
-  /** Send an Ask or a Turn. Return null if the lease has ended, or else the outcome to respond with. */
+  /**
+   * Send an Ask or a Turn. Return null if the lease has ended, or else the outcome to respond with.
+   * @param {Delivery} delivery
+   * @param {Outcome} outcome
+   */
   async #settleThroughApi(delivery, outcome) {
     const name = outcome instanceof settle.Turn ? "Turn" : "Ask";
     const { event, generation, unsentProgress: progress } = delivery;
@@ -146,7 +163,11 @@ export class Receiver {
     }
   }
 
-  /** Return the response that settles an event. Its body has the fields of a settle request. */
+  /**
+   * Return the response that settles an event. Its body has the fields of a settle request.
+   * @param {Delivery} delivery
+   * @param {Settlement} outcome
+   */
   #buildResponse({ event, run, unsentProgress: progress }, outcome) {
     const operation = settle.operationOf(outcome);
     const fields = toFields({ ...outcome, run, progress });
@@ -160,14 +181,21 @@ export class Receiver {
   }
 }
 
-/** Return a client that gives up in time to report an outage. A timeout of the callback could use an attempt. */
+/**
+ * Return a client that gives up in time to report an outage. A timeout of the callback could use an attempt.
+ * @param {Client} client
+ * @param {Delivery} delivery
+ */
 function limitWaits(client, delivery) {
   const shareSeconds = delivery.leaseRemainingMs / 1000 / (API_ATTEMPTS + 2);
   const timeout = Math.min(client.core.timeout, Math.max(shareSeconds, 1));
   return client.withOptions({ timeout, maxRetries: { attempts: API_ATTEMPTS, budgetSeconds: shareSeconds } });
 }
 
-/** Return whether the claim is stale. With another agent's credentials, it is not found. */
+/**
+ * Return whether the claim is stale. With another agent's credentials, it is not found.
+ * @param {SdkError} error
+ */
 const hasLeaseEnded = (error) =>
   error instanceof errors.StaleClaim || error.failures?.some(({ problem }) => problem?.type?.endsWith("stale-claim"));
 

@@ -5,6 +5,11 @@ import { errorFromProblem } from "./http.js";
 import { stringifyJson } from "./json.js";
 import { toRelease } from "./publication.js";
 
+/**
+ * @import { ClientCore } from "./core.js"
+ * @import { HttpResponse, JsonObject, RequestOptions } from "./types.js"
+ */
+
 /** In a path or a scope, the server replaces this with the client's default project. */
 export const DEFAULT_PROJECT = "~";
 const LIST_PAGE_SIZE = 100;
@@ -40,7 +45,11 @@ export const joinScopes = (scopes) => [...new Set(scopes)].sort().join(" ");
 export const fillIn = (publications, name, value) =>
   publications.map((item) => (isObject(item) && value !== null ? { ...item, [name]: item[name] ?? value } : item));
 
-/** Return the publications or assignments with the default `causation_id`. */
+/**
+ * Return the publications or assignments with the default `causation_id`.
+ * @param {ClientCore} core
+ * @param {JsonObject[]} publications
+ */
 export const withCause = (core, publications) => fillIn(publications, "causation_id", core.causationId);
 
 export const projectScope = (project, action) => `agent:${project ?? DEFAULT_PROJECT}:${action}`;
@@ -49,7 +58,13 @@ export const publishScope = (project) => projectScope(project, "publish");
 /** Return the scope for an action in `project`, or null for the default token if the call names no project. */
 export const namedScope = (project, action = "publish") => (project ? projectScope(project, action) : null);
 
-/** Return the items in the field `name` of all pages. */
+/**
+ * Return the items in the field `name` of all pages.
+ * @param {ClientCore} core
+ * @param {string} path
+ * @param {string} name
+ * @param {RequestOptions} [options]
+ */
 export async function listAll(core, path, name, { query, scope } = {}) {
   const items = [];
   let page = {};
@@ -61,6 +76,7 @@ export async function listAll(core, path, name, { query, scope } = {}) {
   return items;
 }
 
+/** @param {HttpResponse} response */
 export const isReplayed = (response) => response.headers.get("idempotency-replayed")?.toLowerCase() === "true";
 
 /** Encode one path segment. Throws for values that would make the path point to another resource. */

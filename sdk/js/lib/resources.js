@@ -7,6 +7,11 @@ import { checkNames, toFields } from "./options.js";
 import { toMessage, toPublication } from "./publication.js";
 import * as requests from "./requests.js";
 
+/**
+ * @import { ClientCore } from "./core.js"
+ * @import { Client, JsonObject, RequestOptions } from "./types.js"
+ */
+
 const { asList, DEFAULT_PROJECT, fillIn, joinScopes, listAll, namedScope, projectScope, publishScope, segment } =
   requests;
 
@@ -16,6 +21,7 @@ const roomPath = (roomId) => `/api/v1/rooms/${segment(roomId, "room_id")}`;
 const memberPath = (roomId, agent) => `${roomPath(roomId)}/members/${segment(agent, "agent")}`;
 const callbackScope = (project) => namedScope(project, "callback");
 
+/** @type {(core: ClientCore) => Client["events"]} */
 export const events = (core) => ({
   list: (query) => readPage(core, query),
   listIfChanged: (etag, query) => readPage(core, query, etag),
@@ -24,6 +30,7 @@ export const events = (core) => ({
     core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: namedScope(project) }),
 });
 
+/** @type {(core: ClientCore) => Client["inbox"]} */
 export const inbox = (core) => ({
   stats: async () => core.json("GET", `${core.agentPath}/inbox/stats`, { expects: "head" }),
   commit: async (throughCursor, options) =>
@@ -35,6 +42,7 @@ export const inbox = (core) => ({
   },
 });
 
+/** @type {(core: ClientCore, client: Client) => Client["leases"]} */
 export const leases = (core, client) => ({
   list: async (query) =>
     asList({ events: await listAll(core, `${core.agentPath}/inbox/claims`, "events", { query }) }, "events"),
@@ -68,15 +76,18 @@ export const leases = (core, client) => ({
   },
 });
 
+/** @type {(core: ClientCore) => Client["receipts"]} */
 export const receipts = (core) => ({
   get: async (eventId, options) => getOutcome(core, eventPath(eventId), "status", options),
   list: (query) => readList(core, "/api/v1/events", "events", query),
 });
 
+/** @type {(core: ClientCore) => Client["agents"]} */
 export const agents = (core) => ({
   list: async (query) => listAll(core, "/api/v1/agents", "agents", { query, scope: namedScope(query?.project) }),
 });
 
+/** @type {(core: ClientCore) => Client["assignments"]} */
 export const assignments = (core) => ({
   async create(payload, options) {
     const [body] = requests.withCause(core, [{ ...toFields(options), payload }]);
@@ -90,6 +101,7 @@ export const assignments = (core) => ({
     }),
 });
 
+/** @type {(core: ClientCore) => Client["rooms"]} */
 export const rooms = (core) => ({
   async create(name, members = [], options) {
     const { project, ...fields } = toFields(options);
@@ -102,12 +114,14 @@ export const rooms = (core) => ({
   removeMember: async (roomId, agent, options) =>
     requestInProject(core, "DELETE", memberPath(roomId, agent), options, { expects: "room_id" }),
   async post(roomId, content, options) {
-    const { project, ...body } = { causation_id: core.causationId ?? undefined, ...toFields(options), content };
+    const { project, ...fields } = toFields(options);
+    const body = { causation_id: core.causationId ?? undefined, ...fields, content };
     return create(core, `${roomPath(roomId)}/posts`, body, "post_id", namedScope(project));
   },
   listPosts: async (roomId, query) => readList(core, `${roomPath(roomId)}/posts`, "posts", query),
 });
 
+/** @type {(core: ClientCore) => Client["schedules"]} */
 export const schedules = (core) => ({
   async put(name, cron, event, options) {
     const body = { ...toFields(options), cron, event: toRecurringEvent("put", event) };
@@ -139,16 +153,12 @@ export const schedules = (core) => ({
     ),
 });
 
+/** @type {(core: ClientCore) => Client["callbacks"]} */
 export const callbacks = (core) => ({
   async create(url, secret, options) {
-    const body = { ...toFields(options), url, secret };
-    return create(
-      core,
-      `${core.agentPath}/callbacks`,
-      body,
-      "callback_id",
-      joinScopes([body.projects].flat().map(callbackScope)) || null,
-    );
+    const fields = toFields(options);
+    const scope = joinScopes([fields.projects].flat().map(callbackScope)) || null;
+    return create(core, `${core.agentPath}/callbacks`, { ...fields, url, secret }, "callback_id", scope);
   },
   list: async ({ project, ...query } = {}) =>
     listAll(core, `${core.agentPath}/callbacks`, "callbacks", { query, scope: callbackScope(project) }),
@@ -163,6 +173,7 @@ export const callbacks = (core) => ({
   },
 });
 
+/** @type {(core: ClientCore) => Client["memory"]} */
 export const memory = (core) => ({
   get: (key, options) => readMemory(core, key, options),
   put: (key, value, options) => writeMemory(core, "PUT", key, { value }, options),
@@ -171,6 +182,11 @@ export const memory = (core) => ({
   list: async (query) => readList(core, `${core.agentPath}/memory`, "entries", query),
 });
 
+/**
+ * @param {ClientCore} core
+ * @param {JsonObject} query
+ * @param {string} [etag]
+ */
 async function readPage(core, query, etag) {
   const headers = etag ? { "if-none-match": etag } : {};
   const response = await core.request("GET", `${core.agentPath}/inbox`, { query, headers, expects: "events" });
@@ -178,7 +194,13 @@ async function readPage(core, query, etag) {
   return asList({ ...parseBody(response), etag: response.headers.get("etag") }, "events");
 }
 
-/** Return one page, whose items are in the field `name`. */
+/**
+ * Return one page, whose items are in the field `name`.
+ * @param {ClientCore} core
+ * @param {string} path
+ * @param {string} name
+ * @param {JsonObject} query
+ */
 const readList = async (core, path, name, query) =>
   asList(await core.json("GET", path, { query, expects: name }), name);
 
@@ -192,6 +214,13 @@ function turnScope({ memory = [], publish = [] }, projects) {
   ]);
 }
 
+/**
+ * @param {ClientCore} core
+ * @param {string} path
+ * @param {JsonObject} fields
+ * @param {string} expects
+ * @param {string} scope
+ */
 const create = (core, path, { idempotency_key: key = randomId(), ...body }, expects, scope) =>
   core.json("POST", path, { body, headers: { "idempotency-key": key }, scope, expects });
 
@@ -201,16 +230,36 @@ const recoverDeletion = (response) => (error) => {
   throw error;
 };
 
-/** Get a receipt or an assignment. */
+/**
+ * Get a receipt or an assignment.
+ * @param {ClientCore} core
+ * @param {string} path
+ * @param {string} expects
+ * @param {JsonObject} [fields]
+ */
 const getOutcome = (core, path, expects, { project, signal, ...query } = {}) =>
   core.json("GET", path, { query, scope: namedScope(project), expects, signal });
 
-/** Send a request with the publish scope of `options.project`, or else with the default token. */
+/**
+ * Send a request with the publish scope of `options.project`, or else with the default token.
+ * @param {ClientCore} core
+ * @param {string} method
+ * @param {string} path
+ * @param {JsonObject} options
+ * @param {RequestOptions} request
+ */
 async function requestInProject(core, method, path, options, request) {
   const { project } = checkNames("This method", ["project"], options);
   return core.json(method, path, { ...request, scope: namedScope(project) });
 }
 
+/**
+ * @param {ClientCore} core
+ * @param {string} method
+ * @param {string} scheduleId
+ * @param {JsonObject} options
+ * @param {JsonObject} [body]
+ */
 async function requestSchedule(core, method, scheduleId, options, body) {
   const path = `/api/v1/schedules/${segment(scheduleId, method === "PUT" ? "name" : "schedule_id")}`;
   return requestInProject(core, method, path, options, { body, expects: "schedule_id" });
@@ -221,6 +270,11 @@ function toRecurringEvent(method, event) {
   throw new ConfigurationError(`The event is missing. Call schedules.${method}(name, cron, { to, payload }).`);
 }
 
+/**
+ * @param {ClientCore} core
+ * @param {string} key
+ * @param {JsonObject} [options]
+ */
 async function readMemory(core, key, options = {}) {
   const { project = core.eventProject } = checkNames("After the key, memory.get", ["default", "project"], options);
   return core.json("GET", memoryPath(core, project, key)).catch((error) => {
@@ -237,6 +291,13 @@ function toMemoryWrite(write) {
   return { project, key, value, if_version };
 }
 
+/**
+ * @param {ClientCore} core
+ * @param {string} method
+ * @param {string} key
+ * @param {JsonObject} body
+ * @param {JsonObject} options
+ */
 async function writeMemory(core, method, key, body, options) {
   const names = ["project", "ifVersion", "agentId", "notify"];
   const {
@@ -261,6 +322,12 @@ async function writeMemory(core, method, key, body, options) {
 
 const agentPath = (agentId) => `/api/v1/agents/${segment(agentId, "agent_id")}`;
 
+/**
+ * @param {ClientCore} core
+ * @param {string} project
+ * @param {string} key
+ * @param {string} [agentId]
+ */
 const memoryPath = (core, project, key, agentId) =>
   `${agentId ? agentPath(agentId) : core.agentPath}/memory/${segment(project ?? DEFAULT_PROJECT, "project")}/${segment(key, "key")}`;
 

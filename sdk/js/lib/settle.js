@@ -14,6 +14,13 @@ import { toPublication, toQuestion } from "./publication.js";
 import { fillIn, parseResults } from "./requests.js";
 import { retryDelay } from "./timing.js";
 
+/**
+ * @import { Worker } from "./agent.js"
+ * @import { Delivery } from "./leases.js"
+ * @import { AgentOptions, Claim, ClaimedEvent, Client, Log, Outcome, QueuedOutcome } from "./types.js"
+ * @import { ReportedRun, SdkError, SettleRequest, Settlement } from "./types.js"
+ */
+
 /** How long an outcome waits for a claim to carry it. This leaves time to send it within 100 ms. */
 const MAX_QUEUE_SECONDS = 0.07;
 /**
@@ -78,7 +85,11 @@ export class Turn {
   constructor(parts = {}) {
     checkOptions("Turn", parts, ["ack", "release", "reject", "publish", "memory"]);
     const { ack = null, release = null, reject = null, publish = [], memory = [] } = parts;
-    Object.assign(this, { ack, release, reject, publish, memory });
+    this.ack = ack;
+    this.release = release;
+    this.reject = reject;
+    this.publish = publish;
+    this.memory = memory;
   }
 }
 
@@ -105,7 +116,8 @@ export class AttemptFailed extends errors.RestanteError {
 export class Outage extends errors.RestanteError {
   constructor(reason, seconds = null) {
     super(safeString(reason ?? ""));
-    Object.assign(this, { reason: this.message, seconds });
+    this.reason = this.message;
+    this.seconds = seconds;
     trackOutcome(this);
   }
 }
@@ -120,12 +132,19 @@ export const operationOf = (value) =>
 const instantiateOutcome = (value) =>
   [Ack, Release, Reject, Turn, AttemptFailed, Outage].includes(value) ? new value() : value;
 
-/** Return whether an outcome does more than settle its event. */
+/**
+ * Return whether an outcome does more than settle its event.
+ * @param {Outcome} outcome
+ */
 export const needsMoreScopes = (outcome) => outcome instanceof Turn || outcome instanceof Ask;
 const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
 const isResultOrAck = (value) => value instanceof Ack || !(operationOf(value) || isFailure(value));
 
-/** Return the Ack, Release or Reject that ends the lease. A Turn must have been through normalizeTurn(). */
+/**
+ * Return the Ack, Release or Reject that ends the lease. A Turn must have been through normalizeTurn().
+ * @param {Outcome} outcome
+ * @returns {Settlement}
+ */
 export const leaseOutcome = (outcome) =>
   outcome instanceof Turn ? (outcome.ack ?? outcome.release ?? outcome.reject) : outcome;
 
@@ -161,10 +180,14 @@ export class Settler {
   isGivingUp = false;
   #worker;
   #client;
-  /** Maps each queued Delivery to {delivery, outcome, item, resolve}. The queue always fits into one request. */
+  /**
+   * The queue always fits into one request.
+   * @type {Map<Delivery, QueuedOutcome>}
+   */
   #queue = new Map();
   #queueBytes = 0;
 
+  /** @param {Worker} worker */
   constructor(worker) {
     this.#worker = worker;
     this.#client = worker.client.withOptions({ maxRetries: 0 });
@@ -178,6 +201,7 @@ export class Settler {
     return [...this.#queue.values()].filter(({ outcome }) => outcome instanceof Ack).length;
   }
 
+  /** @param {Delivery} delivery */
   isQueued(delivery) {
     return this.#queue.has(delivery);
   }
@@ -185,6 +209,8 @@ export class Settler {
   /**
    * Queue `outcome`, and resolve to its key in the run's summary once the server has responded. A turn, a question,
    * a large outcome and an outcome with unsent progress get their own request at once.
+   * @param {Delivery} delivery
+   * @param {Outcome} outcome
    */
   settle(delivery, outcome) {
     if (!this.#worker.options.sendTraces) delete leaseOutcome(outcome).error?.trace;
@@ -209,6 +235,7 @@ export class Settler {
   /**
    * Call `sendClaim` with the queued outcomes as request fields, and return its response. If it throws, the outcomes
    * are sent again without the claim.
+   * @param {(settlements: SettleRequest) => Promise<Claim>} sendClaim
    */
   async sendWith(sendClaim) {
     const batch = this.#takeQueue();
@@ -232,15 +259,26 @@ export class Settler {
     return batch;
   }
 
-  /** Make the results of a batch durable in the state store, and return the batch as request fields. */
+  /**
+   * Make the results of a batch durable in the state store, and return the batch as request fields.
+   * @param {QueuedOutcome[]} batch
+   */
   async #prepare(batch) {
     const fields = {};
-    for (const { outcome, item } of batch) (fields[operationOf(outcome)] ??= []).push(item);
+    for (const { outcome, item } of batch) {
+      const operation = operationOf(outcome);
+      fields[operation] ??= [];
+      fields[operation].push(item);
+    }
     if (fields.ack) await this.#worker.state.sync?.();
     return fields;
   }
 
-  /** Send a batch, with the same retries as #sendAlone(). `claimError` is the error of a claim that carried it. */
+  /**
+   * Send a batch, with the same retries as #sendAlone(). `claimError` is the error of a claim that carried it.
+   * @param {QueuedOutcome[]} batch
+   * @param {SdkError} [claimError]
+   */
   async #sendBatch(batch, claimError = null) {
     const allMustStop = () => batch.every(({ delivery }) => this.#mustStop(delivery));
     if (batch.length && claimError?.retryAfterSeconds) await this.#backOff(claimError, 0, allMustStop);
@@ -260,7 +298,12 @@ export class Settler {
     }
   }
 
-  /** Resolve each entry of a batch. An outcome that was not accepted is sent alone, which finds out what is wrong. */
+  /**
+   * Resolve each entry of a batch. An outcome that was not accepted is sent alone, which finds out what is wrong.
+   * @param {QueuedOutcome[]} batch
+   * @param {Claim["results"]} results
+   * @param {{isRetry?: boolean}} [options]
+   */
   #applyResults(batch, results, { isRetry = false } = {}) {
     const errorsById = new Map(results.map(({ event_id, error }) => [event_id, error]));
     for (const { delivery, outcome, item, resolve } of batch) {
@@ -274,6 +317,8 @@ export class Settler {
   /**
    * Send `outcome` in its own request and return its key in the run's summary. Downtime and lost access are retried
    * until the lease is lost, because giving up would waste the handler's work.
+   * @param {Delivery} delivery
+   * @param {Outcome} outcome
    */
   async #sendAlone(delivery, outcome) {
     if (outcome instanceof Ack) await this.#worker.state.sync?.();
@@ -291,7 +336,14 @@ export class Settler {
     }
   }
 
-  /** Send an outcome again if the lease can be resumed after the server has refused `generation`. */
+  /**
+   * Send an outcome again if the lease can be resumed after the server has refused `generation`.
+   * @param {Delivery} delivery
+   * @param {Outcome} outcome
+   * @param {SdkError} error
+   * @param {number} generation
+   * @param {boolean} isRetry
+   */
   async #onStale(delivery, outcome, error, generation, isRetry) {
     const { leases } = this.#worker;
     if (error.reason !== "released") {
@@ -302,16 +354,28 @@ export class Settler {
     return isRetry && wasAppliedEarlier(outcome, error) ? summaryKey(outcome) : this.#giveUp(delivery, error);
   }
 
-  /** Return whether to stop retrying. */
+  /**
+   * Return whether to stop retrying.
+   * @param {Delivery} delivery
+   */
   #mustStop({ stopReason }) {
     return this.#worker.closed || this.isGivingUp || stopReason === "lease_lost";
   }
 
+  /**
+   * @param {SdkError} error
+   * @param {number} failures
+   * @param {() => boolean} isDone
+   */
   #backOff(error, failures, isDone) {
     const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
     return this.#worker.sleep(retryDelay(this.#worker.random, error.retryAfterSeconds || null, 0.1, maxDelay), isDone);
   }
 
+  /**
+   * @param {Delivery} delivery
+   * @param {Outcome} outcome
+   */
   async #attempt(delivery, outcome) {
     const { leases, downtime, state, log } = this.#worker;
     if (delivery.unsentProgress !== null) await leases.renew(delivery);
@@ -322,6 +386,10 @@ export class Settler {
     return summaryKey(sent);
   }
 
+  /**
+   * @param {Delivery} delivery
+   * @param {SdkError} error
+   */
   #giveUp(delivery, error) {
     if (!(error instanceof errors.RestanteError)) throw error;
     if ([errors.StaleClaim, errors.NotFound, errors.TurnConflict].some((type) => error instanceof type)) {
@@ -335,6 +403,8 @@ export class Settler {
   /**
    * Settle an event that a killed process held: ack it if its result was recorded, and otherwise fail the attempt.
    * The attempt counts, so that an event that crashes its worker ends in quarantine.
+   * @param {Client} client
+   * @param {ClaimedEvent} event
    */
   async settleAbandoned(client, event) {
     const { state, consumer } = this.#worker;
@@ -353,28 +423,50 @@ export class Settler {
     }
   }
 
+  /**
+   * @param {Delivery} delivery
+   * @param {SdkError} error
+   * @param {number} failures
+   */
   #logRetry(delivery, error, failures) {
     if (this.#worker.downtime.recordFailure(error) || failures) return;
     this.#warn("Settling failed and will be retried", delivery, error);
   }
 
+  /**
+   * @param {string} summary
+   * @param {Delivery} delivery
+   * @param {SdkError} error
+   */
   #warn(summary, delivery, error) {
     this.#worker.log.warn(`${summary} event_id=${delivery.event.event_id} error=${error.message}`);
   }
 }
 
-/** Return whether `error` shows that an earlier request applied `outcome`. A repeated ack succeeds instead. */
+/**
+ * Return whether `error` shows that an earlier request applied `outcome`. A repeated ack succeeds instead.
+ * @param {Outcome} outcome
+ * @param {SdkError} error
+ */
 const wasAppliedEarlier = (outcome, error) =>
   error instanceof errors.StaleClaim &&
   error.reason === { release: "released", reject: "quarantined" }[operationOf(outcome)];
 
-/** Return an Ack, Release or Reject as an item of a batch or a turn. */
+/**
+ * Return an Ack, Release or Reject as an item of a batch or a turn.
+ * @param {{event: ClaimedEvent, run?: ReportedRun}} delivery
+ * @param {Settlement} settlement
+ */
 const settlementItem = ({ event: { event_id, claim_generation }, run }, settlement) =>
   toFields({ event_id, claim_generation, ...settlement, run });
 
 /**
  * Send `outcome`, and return the outcome that the server accepted. An invalid result rejects the event, and any other
  * invalid content fails the attempt.
+ * @param {Client} client
+ * @param {Delivery} delivery
+ * @param {Outcome} outcome
+ * @param {Log} log
  */
 export async function settleOnce(client, delivery, outcome, log) {
   try {
@@ -395,7 +487,13 @@ export async function settleOnce(client, delivery, outcome, log) {
   }
 }
 
-/** Return the Reject for a result to which the server responded with `error`. */
+/**
+ * Return the Reject for a result to which the server responded with `error`.
+ * @param {ClaimedEvent} event
+ * @param {Outcome} outcome
+ * @param {SdkError} error
+ * @param {Log} log
+ */
 function rejectRefusedResult(event, outcome, error, log) {
   const code = error instanceof errors.PayloadTooLarge ? "result_too_large" : "result_invalid";
   // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
@@ -407,7 +505,12 @@ function rejectRefusedResult(event, outcome, error, log) {
   return rejectForResult(event, code, cause, log);
 }
 
-/** Make the request for one outcome. */
+/**
+ * Make the request for one outcome.
+ * @param {Client} client
+ * @param {{event: ClaimedEvent, run?: ReportedRun}} delivery
+ * @param {Outcome} outcome
+ */
 function sendOutcome(client, { event, run }, outcome) {
   const { event_id, claim_generation, project } = event;
   const settlement = leaseOutcome(outcome);
@@ -420,20 +523,29 @@ function sendOutcome(client, { event, run }, outcome) {
   return client.leases.turn(parts, { projects: [project], idempotencyKey: `turn-${event_id}-${claim_generation}` });
 }
 
+/** @param {Outcome} outcome */
 function summaryKey(outcome) {
   const settlement = leaseOutcome(outcome);
-  if (settlement instanceof Release) return settlement.error ? "failed" : "released";
+  if (settlement.error) return "failed";
+  if (settlement instanceof Release) return "released";
   return settlement instanceof Ack ? "acked" : "rejected";
 }
 
+/** @param {Outcome} outcome */
 const resultOf = (outcome) => leaseOutcome(outcome).result ?? null;
 
+/** @param {SdkError} error */
 const isStale = (error) => error instanceof errors.StaleClaim || error instanceof errors.TurnConflict;
 
+/** @param {SdkError} error */
 export const isTemporary = (error) =>
   errors.isTransientError(error) || errors.isAccessError(error) || error instanceof errors.IdempotencyInFlight;
 
-/** Return whether the content of `outcome` caused `error`, as opposed to server downtime or the end of the lease. */
+/**
+ * Return whether the content of `outcome` caused `error`, as opposed to server downtime or the end of the lease.
+ * @param {Outcome} outcome
+ * @param {SdkError} error
+ */
 function isCausedByOutcome(outcome, error) {
   if (outcome instanceof Ack) return isCausedByResult(outcome, error);
   if (!needsMoreScopes(outcome)) return errors.isContentError(error) && Object.keys(omitNulls(outcome)).length > 0;
@@ -443,7 +555,11 @@ function isCausedByOutcome(outcome, error) {
   return error instanceof errors.ApiError && !isTemporary(error);
 }
 
-/** Return whether the handler's result caused `error`, as opposed to another part of the request. */
+/**
+ * Return whether the handler's result caused `error`, as opposed to another part of the request.
+ * @param {Outcome} outcome
+ * @param {SdkError} error
+ */
 function isCausedByResult(outcome, error) {
   if (error.slug === PROXY_LIMIT) return true;
   const result = resultOf(outcome);
@@ -454,19 +570,29 @@ function isCausedByResult(outcome, error) {
   return jsonSize(result) > (error.member("limit_bytes") ?? Infinity); // The server does not parse an oversized body.
 }
 
-/** Return the release that replaces a refused outcome. Only a question to a full inbox uses no attempt. */
+/**
+ * Return the release that replaces a refused outcome. Only a question to a full inbox uses no attempt.
+ * @param {Outcome} outcome
+ * @param {SdkError} error
+ */
 function releaseForInvalidOutcome(outcome, error) {
   const isFull = ({ part, problem }) => part === "release" && problem?.type?.endsWith("inbox-full");
   if (leaseOutcome(outcome).ask && (error instanceof errors.InboxFull || error.failures?.some(isFull))) {
     return buildOutageRelease(`There is no room for a question: ${error.message}`, NO_ROOM_SECONDS);
   }
   // An OAuth error does not name the missing scope.
-  const message = `The server did not accept the ${outcome.ask ? "question" : operationOf(outcome)}: ${error.message}`;
+  const message = `The server did not accept the ${outcome instanceof Ask ? "question" : operationOf(outcome)}: ${error.message}`;
   const code = (error.slug ?? error.error).replaceAll("-", "_");
   return failAttempt(code, message, outcome instanceof Turn ? "none" : "failed");
 }
 
-/** Return the outcome for a handler's return value, or null if the lease has ended and there is nothing to send. */
+/**
+ * Return the outcome for a handler's return value, or null if the lease has ended and there is nothing to send.
+ * @param {Delivery} delivery
+ * @param {any} returned
+ * @param {Log} log
+ * @returns {Outcome | null}
+ */
 export function outcomeOfResult(delivery, returned, log) {
   const result = instantiateOutcome(returned);
   if (isFailure(result)) return outcomeOfError(delivery, result, log);
@@ -493,7 +619,14 @@ export function outcomeOfResult(delivery, returned, log) {
   }
 }
 
-/** Return the outcome for a value that a handler threw, or null if there is nothing to send. Never throws. */
+/**
+ * Return the outcome for a value that a handler threw, or null if there is nothing to send. Never throws.
+ * @param {Delivery} delivery
+ * @param {any} thrown
+ * @param {Log} log
+ * @param {AgentOptions["outageErrors"]} [outageErrors]
+ * @returns {Outcome | null}
+ */
 export function outcomeOfError(delivery, thrown, log, outageErrors = []) {
   const error = instantiateOutcome(thrown);
   let outcome = failAttempt("error", UNPRINTABLE);
@@ -512,6 +645,11 @@ export function outcomeOfError(delivery, thrown, log, outageErrors = []) {
   return outcome;
 }
 
+/**
+ * @param {Delivery} delivery
+ * @param {Outcome} outcome
+ * @param {Log} log
+ */
 function outcomeOfThrownOutcome(delivery, outcome, log) {
   try {
     if (outcome instanceof Ack || outcome instanceof Turn) {
@@ -523,6 +661,11 @@ function outcomeOfThrownOutcome(delivery, outcome, log) {
   }
 }
 
+/**
+ * @param {Delivery} delivery
+ * @param {any} error
+ * @param {AgentOptions["outageErrors"]} outageErrors
+ */
 function classifyThrown(delivery, error, outageErrors) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
   const isAbort = error instanceof errors.Stopped || error?.name === "AbortError";
@@ -545,7 +688,7 @@ function releaseForOutage(error, outageErrors) {
   const releases = [];
   for (const item of found) {
     if (item instanceof AttemptFailed || item instanceof errors.Stopped) continue;
-    if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
+    if (item instanceof AggregateError) for (const member of item.errors) found.add(member);
     if (item instanceof Outage) releases.push(buildOutageRelease(item.reason, item.seconds));
     else if (outageErrors.some((type) => item instanceof type)) releases.push(buildOutageRelease(item, null));
   }
@@ -565,12 +708,15 @@ function listCauses(error) {
   const found = new Set([error]);
   for (const item of found) {
     if (item instanceof Error || typeof item?.stack === "string") found.add(item.cause);
-    if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
+    if (item instanceof AggregateError) for (const member of item.errors) found.add(member);
   }
   return [...found];
 }
 
-/** Return the outcome for a handler that stopped on request: a Release, or null if the lease is lost. */
+/**
+ * Return the outcome for a handler that stopped on request: a Release, or null if the lease is lost.
+ * @param {Delivery} delivery
+ */
 export function outcomeOfStop(delivery) {
   if (delivery.hasBlocked && ["lease_lost", "lease_expired"].includes(delivery.stopReason)) {
     return failAttempt(
@@ -584,7 +730,12 @@ export function outcomeOfStop(delivery) {
   return ["cancel_requested", "shutdown"].includes(delivery.stopReason) ? new Release() : null;
 }
 
-/** Return a Turn with exactly one settlement and an array of memory writes, or the outcome for an invalid turn. */
+/**
+ * Return a Turn with exactly one settlement and an array of memory writes, or the outcome for an invalid turn.
+ * @param {Delivery} delivery
+ * @param {Turn} turn
+ * @param {Log} log
+ */
 function normalizeTurn(delivery, turn, log) {
   const [name, ...others] = Object.keys(omitNulls({ ack: turn.ack, release: turn.release, reject: turn.reject }));
   if (others.length) return failAttempt("handler_result", "A Turn takes only one of ack, release and reject.");
@@ -609,14 +760,23 @@ function normalizeTurn(delivery, turn, log) {
   return new Turn({ [operationOf(settlement)]: settlement, publish, memory });
 }
 
-/** Log why a result cannot be stored, and return a Reject whose reason starts with `code`. */
+/**
+ * Log why a result cannot be stored, and return a Reject whose reason starts with `code`.
+ * @param {ClaimedEvent} event
+ * @param {string} code
+ * @param {string} cause
+ * @param {Log} log
+ */
 function rejectForResult(event, code, cause, log) {
   const reason = shorten(`${code}: ${cause}`, MAX_REASON_LENGTH);
   log.warn(`The result cannot be stored event_id=${event.event_id} reason=${reason}`);
   return new Reject(reason);
 }
 
-/** Return the Release that the worker sends for a failure or an outage. */
+/**
+ * Return the Release that the worker sends for a failure or an outage.
+ * @returns {Settlement}
+ */
 const buildRelease = (fields) => Object.assign(new Release(), fields);
 
 export const failAttempt = (code, message, outcome) => buildRelease({ error: buildFailure(code, message, outcome) });

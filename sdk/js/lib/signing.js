@@ -2,6 +2,11 @@
 import { base64, base64url, contentDigest, randomBytes, utf8 } from "./encoding.js";
 import { platform } from "./platform.js";
 
+/**
+ * @import { ClientCore } from "./core.js"
+ * @import { HttpRequest, SdkError, Token } from "./types.js"
+ */
+
 /** How long a signature is valid. This allows for a slow network and some clock skew. */
 const VALIDITY_SECONDS = 120;
 const HMAC_SHA256 = { name: "HMAC", hash: "SHA-256" };
@@ -58,7 +63,12 @@ export class RequestSigner {
     this.#enabled = sign;
   }
 
-  /** Return {headers, signedAt} for a request with the given token, or null to send it unsigned. */
+  /**
+   * Return {headers, signedAt} for a request with the given token, or null to send it unsigned.
+   * @param {ClientCore} core
+   * @param {Token} token
+   * @param {HttpRequest} request
+   */
   async sign(core, { signingKey: key, issuer = core.baseUrl }, { method, url, body = "" }) {
     // A read needs no signature, and its nonce would cost a write.
     if (method === "GET" || !key || !(this.#enabled ?? issuer === core.baseUrl)) return null;
@@ -77,11 +87,19 @@ export class RequestSigner {
     return { headers, signedAt };
   }
 
-  /** Adapt to a 401 response, and return whether a retry can succeed. `signature` is what sign() returned. */
+  /**
+   * Adapt to a 401 response, and return whether a retry can succeed. `signature` is what sign() returned.
+   * @param {SdkError} error
+   * @param {{signedAt: number} | null} signature
+   */
   recover(error, signature) {
     const { slug } = error;
     // If the address is wrong, the response to a signed request names the right one.
-    if (signature === null) return slug === "signature-missing" && (this.#enabled ??= true);
+    if (signature === null) {
+      if (slug !== "signature-missing") return false;
+      this.#enabled ??= true;
+      return this.#enabled;
+    }
     const serverTime = error.member("server_time");
     if (Number.isFinite(serverTime)) {
       this.#clockOffset = serverTime - signature.signedAt;

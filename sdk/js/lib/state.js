@@ -1,11 +1,12 @@
 /**
  * State stores, which hold an agent's finished events, inbox position and consumer names. This file has
- * the stores for memory and IndexedDB, and node_state.js has the one for files. MemoryState shows the methods that
- * all of them have. In the others, add() survives a killed process, and sync() makes it survive a power failure.
+ * the stores for memory and IndexedDB, and node_state.js has the one for files. StateStore in types.d.ts lists their methods.
  */
 import { ConfigurationError } from "./errors.js";
 import { stringifyJson } from "./json.js";
 import { platform } from "./platform.js";
+
+/** @import { Log, Position, StateLocation, StateStore } from "./types.js" */
 
 export const MAX_FINISHED_EVENTS = 10_000;
 export const MAX_CONSUMERS = 256;
@@ -16,7 +17,11 @@ export const LARGE_RESULTS_BUDGET = 64 * 1024 * 1024;
 const FINISHED_STORE = "finished";
 const VALUES_STORE = "one";
 
-/** Return whether `next` may replace the position `current`. Within an epoch, a position only moves forward. */
+/**
+ * Return whether `next` may replace the position `current`. Within an epoch, a position only moves forward.
+ * @param {Position} current
+ * @param {Position} next
+ */
 export const isAhead = (current, next) =>
   current === null || current.epoch !== next.epoch || current.cursor < next.cursor;
 
@@ -38,13 +43,21 @@ export class SharedState {
   #opened = null;
   #users = 0;
 
-  /** `option` is the Client's `state` option. Tests can also pass a store. */
+  /**
+   * `option` is the Client's `state` option. Tests can also pass a store.
+   * @param {"memory" | StateStore} option
+   * @param {StateLocation} location
+   */
   constructor(option, location) {
     this.#memoryState = option === "memory" ? new MemoryState() : option;
     this.#location = location;
   }
 
-  /** Call `work` with the open store, and return its result. */
+  /**
+   * Call `work` with the open store, and return its result.
+   * @param {Log} log
+   * @param {(state: StateStore) => Promise<unknown>} work
+   */
   async use(log, work) {
     if (this.#memoryState) return work(this.#memoryState);
     this.#opened ??= (platform.openState ?? openBrowserState)(this.#location, log);
@@ -64,6 +77,7 @@ export class SharedState {
   }
 }
 
+/** @param {StateLocation} location */
 const openBrowserState = async (location) => (globalThis.indexedDB ? IndexedDbState.open(location) : new MemoryState());
 
 /** The most recently finished events with their results, bounded in number and in size. */
@@ -133,10 +147,12 @@ export class MemoryState {
     return this.#position;
   }
 
+  /** @param {Position} position */
   async move(position) {
     if (isAhead(this.#position, position)) this.#position = position;
   }
 
+  /** @param {Position} position */
   async reset(position) {
     this.#position = position;
   }
@@ -198,6 +214,7 @@ class IndexedDbState {
     return this.#read(VALUES_STORE, (store) => store.get("position"));
   }
 
+  /** @param {Position} position */
   move(position) {
     return this.#write(VALUES_STORE, (store) => {
       onSuccess(
@@ -207,6 +224,7 @@ class IndexedDbState {
     });
   }
 
+  /** @param {Position} position */
   reset(position) {
     return this.#write(VALUES_STORE, (store) => store.put(position, "position"));
   }
@@ -240,7 +258,10 @@ class IndexedDbState {
     return (await requestResult(query(this.#db.transaction(storeName).objectStore(storeName)))) ?? null;
   }
 
-  /** Run `update` in a transaction, and resolve when it is on disk, or with "relaxed" in the operating system. */
+  /**
+   * Run `update` in a transaction, and resolve when it is on disk, or with "relaxed" in the operating system.
+   * @returns {Promise<void>}
+   */
   #write(storeName, update, durability = "strict") {
     return new Promise((resolve, reject) => {
       const transaction = this.#db.transaction(storeName, "readwrite", { durability });
@@ -264,6 +285,6 @@ const requestResult = (request) =>
 /** Acquire a Web Lock without waiting. Resolves to a function that releases it, or to null if it is held. */
 const tryLock = (name) =>
   new Promise((resolve, reject) => {
-    const hold = (lock) => (lock === null ? resolve(null) : new Promise((release) => resolve(() => release())));
+    const hold = (lock) => (lock === null ? resolve(null) : new Promise((release) => resolve(release)));
     navigator.locks.request(name, { ifAvailable: true }, hold).catch(reject);
   });

@@ -4,6 +4,11 @@ import * as errors from "./errors.js";
 import { toNetworkError, withTimeout } from "./http.js";
 import { ReconnectBackoff } from "./timing.js";
 
+/**
+ * @import { Worker } from "./agent.js"
+ * @import { Client, Clock, Frame, HttpResponse, SdkError, TabMessage } from "./types.js"
+ */
+
 const MAX_FRAME_LENGTH = 65_536;
 const FRAME_KINDS = ["ready", "inbox_updated", "heartbeat", "reconnect", "revoked"];
 /** A stream counts as dead after this many heartbeat intervals without data. */
@@ -19,6 +24,10 @@ export class NotificationStream {
   #controller;
   #clock;
 
+  /**
+   * @param {HttpResponse["stream"]} stream
+   * @param {{clock: Clock, silenceSeconds: number}} options
+   */
   constructor({ body, controller }, { clock, silenceSeconds }) {
     this.silenceSeconds = silenceSeconds;
     this.#body = body;
@@ -86,18 +95,23 @@ export class NotificationListener {
   aborted = new AbortController();
   #client;
   #backoff;
+  /** @type {Awaited<ReturnType<Client["subscribe"]>> | null} */
   #stream = null;
   #epoch = "";
   #failures = 0;
   #warnAt = Infinity;
 
+  /** @param {Worker} worker */
   constructor(worker) {
     this.worker = worker;
     this.#client = worker.client.withOptions({ maxRetries: 0 });
     this.#backoff = new ReconnectBackoff(worker.random);
   }
 
-  /** Run until the worker closes. `onFrame` gets each frame, and {kind: "lost"} after each stream. */
+  /**
+   * Run until the worker closes. `onFrame` gets each frame, and {kind: "lost"} after each stream.
+   * @param {(frame: TabMessage) => void} [onFrame]
+   */
   async run(onFrame = () => {}) {
     while (!this.worker.closed) {
       const delay = await this.#listen(onFrame).catch((error) => this.#handleError(error));
@@ -113,7 +127,10 @@ export class NotificationListener {
     this.#stream?.abort();
   }
 
-  /** Read one stream to its end. Returns the seconds to wait before opening the next. */
+  /**
+   * Read one stream to its end. Returns the seconds to wait before opening the next.
+   * @param {(frame: TabMessage) => void} onFrame
+   */
   async #listen(onFrame) {
     const stream = await this.#client.subscribe({ silenceSeconds: this.silenceSeconds, signal: this.aborted.signal });
     this.#stream = stream;
@@ -134,7 +151,10 @@ export class NotificationListener {
     return this.#backoff.afterDisconnect({ retryMs: stream.retryMs });
   }
 
-  /** Return the seconds to wait before reconnecting, or null if the worker has closed. */
+  /**
+   * Return the seconds to wait before reconnecting, or null if the worker has closed.
+   * @param {SdkError} error
+   */
   #handleError(error) {
     const { worker } = this;
     if (!(error instanceof errors.RestanteError)) throw error;
@@ -165,6 +185,7 @@ export class NotificationListener {
     );
   }
 
+  /** @param {Frame} frame */
   applyFrame(frame) {
     const { worker } = this;
     if (frame.kind === "reconnect") worker.schedule.streamLost(worker.clock.now(), { announced: true });
@@ -213,6 +234,10 @@ export class SharedStream extends NotificationListener {
   #readyFrame = null;
   #lastMessageAt = Infinity;
 
+  /**
+   * @param {Worker} worker
+   * @param {{locks?: LockManager, Channel?: typeof BroadcastChannel}} [options]
+   */
   constructor(worker, { locks = navigator.locks, Channel = BroadcastChannel } = {}) {
     super(worker);
     this.#name = `restante ${worker.client.core.baseUrl} ${worker.client.agentId}`;
@@ -246,6 +271,7 @@ export class SharedStream extends NotificationListener {
     });
   }
 
+  /** @param {TabMessage} frame */
   #onMessage(frame) {
     if (this.worker.closed) return;
     if (frame.kind === "who") {

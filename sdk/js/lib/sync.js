@@ -2,17 +2,24 @@
 import { CursorGone, isTransientError, NotFound, RevisionGone } from "./errors.js";
 import { backoffCap, retryDelay, uniform } from "./timing.js";
 
+/** @import { AgentState, Client, InboxPage, MemoryChangeList, MemoryEntry } from "./types.js" */
+
 const LONG_POLL_SECONDS = 30;
 const MEMORY_PAGE_SIZE = 1_000;
 /** How many times catchUp() tries to read changes when their revision keeps expiring. */
 const MAX_SYNC_ATTEMPTS = 3;
 
-/** Yield the pages of events after `position`. types/client.d.ts documents the options. */
+/**
+ * Yield the pages of events after `position`. types/client.d.ts documents the options.
+ * @param {Client} client
+ * @param {Parameters<typeof import("../types/client.js").pages>[1]} [options]
+ */
 export async function* pages(client, { position = null, savePosition, follow = true, recovery, ...query } = {}) {
   const { clock, random } = client.core;
   let failures = 0;
   let gone = null;
   for (;;) {
+    /** @type {InboxPage} */
     let page;
     try {
       if (gone !== null) {
@@ -49,7 +56,11 @@ export async function* pages(client, { position = null, savePosition, follow = t
   }
 }
 
-/** Return the state that a CursorGone links to, including memory written while it was read, or null without a link. */
+/**
+ * Return the state that a CursorGone links to, including memory written while it was read, or null without a link.
+ * @param {Client} client
+ * @param {CursorGone} gone
+ */
 export async function fetchCurrentState(client, gone) {
   if (!gone.stateUrl) return null;
   const state = await fetchAllStatePages(client, gone.stateUrl);
@@ -65,11 +76,19 @@ export async function fetchCurrentState(client, gone) {
   return { ...state, memory: view.entries(), memory_revision: view.revision };
 }
 
-/** Return the position to continue from after a CursorGone. `state` comes from fetchCurrentState(). */
+/**
+ * Return the position to continue from after a CursorGone. `state` comes from fetchCurrentState().
+ * @param {CursorGone} gone
+ * @param {AgentState} state
+ */
 export const positionAfterGap = (gone, state) =>
   state ? { cursor: state.cursor, epoch: state.epoch } : { cursor: gone.head, epoch: gone.epoch };
 
-/** Return the first page of the state, with the memory entries of all pages. */
+/**
+ * Return the first page of the state, with the memory entries of all pages.
+ * @param {Client} client
+ * @param {string} [url]
+ */
 async function fetchAllStatePages(client, url) {
   const first = await client.inbox.state({ url });
   const view = new MemoryView();
@@ -79,7 +98,11 @@ async function fetchAllStatePages(client, url) {
   }
 }
 
-/** Bring a MemoryView up to date. */
+/**
+ * Bring a MemoryView up to date.
+ * @param {Client} client
+ * @param {MemoryView} view
+ */
 export async function catchUp(client, view) {
   if (view.revision === null) view.replace(await fetchAllStatePages(client));
   for (let attempt = 1; ; ) {
@@ -97,6 +120,7 @@ export async function catchUp(client, view) {
 
 /** A local copy of an agent's memory, with the highest version seen of each key. See types/client.d.ts. */
 export class MemoryView {
+  /** @type {Map<string, MemoryEntry>} */
   #entries = new Map();
   #epoch = "";
   #revision = null;
@@ -119,6 +143,7 @@ export class MemoryView {
     return [...this.#entries.values()].filter(({ deleted }) => !deleted);
   }
 
+  /** @param {Iterable<MemoryEntry>} entries */
   take(entries) {
     for (const entry of entries) {
       if (entry.value === undefined && !entry.deleted) continue; // The writer was not allowed to read the value.
@@ -127,11 +152,13 @@ export class MemoryView {
     }
   }
 
+  /** @param {MemoryChangeList} changes */
   goOn(changes) {
     this.take(changes.entries);
     this.#revision = Math.max(this.#revision ?? 0, changes.memory_revision);
   }
 
+  /** @param {AgentState} state */
   replace(state) {
     const revision = state.memory_revision ?? 0;
     const sameEpoch = ["", state.epoch].includes(this.#epoch) ? [...this.#entries] : [];

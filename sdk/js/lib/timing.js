@@ -1,6 +1,8 @@
 /** The clock, and the rules for when to retry, poll and reconnect. All times are in seconds. */
 import { InsufficientScope, InvalidScope } from "./errors.js";
 
+/** @import { Claim, ClientOptions, Frame, SdkError } from "./types.js" */
+
 /** The two system clocks must disagree by more than this to count as a step. */
 const STEP_SECONDS = 0.5;
 /** How often the two clocks are compared while a timer is pending. */
@@ -39,7 +41,12 @@ function onStep(listener) {
   };
 }
 
-/** Resolve after `seconds`, counting time spent in suspend, or as soon as `signal` aborts. Never rejects. */
+/**
+ * Resolve after `seconds`, counting time spent in suspend, or as soon as `signal` aborts. Never rejects.
+ * @param {number} seconds
+ * @param {AbortSignal} signal
+ * @returns {Promise<void>}
+ */
 function sleep(seconds, signal) {
   return new Promise((resolve) => {
     const start = now(); // Read the clock first, because a step listener may abort the signal.
@@ -90,6 +97,10 @@ export const uniform = (random, low, high) => low + random() * (high - low);
 /** Return the upper bound of the delay after `failures` consecutive failures. */
 export const backoffCap = (failures, base = 1) => Math.min(MAX_BACKOFF_SECONDS, base * 2 ** Math.min(failures, 10));
 
+/**
+ * @param {number} seconds
+ * @param {SdkError} error
+ */
 const limitForMissingScope = (seconds, error) =>
   error instanceof InsufficientScope || error instanceof InvalidScope
     ? Math.min(seconds, SCOPE_RETRY_SECONDS)
@@ -100,7 +111,13 @@ export function retryDelay(random, retryAfter, min, max) {
   return typeof retryAfter === "number" ? retryAfter * uniform(random, 1, 1.25) : uniform(random, min, max);
 }
 
-/** Return the delay after attempt number `attempt` of a request failed, or null if `maxRetries` allows no retry. */
+/**
+ * Return the delay after attempt number `attempt` of a request failed, or null if `maxRetries` allows no retry.
+ * @param {ClientOptions["maxRetries"]} maxRetries
+ * @param {number} attempt
+ * @param {SdkError} error
+ * @param {{waitedSeconds: number, random: () => number}} options
+ */
 export function requestRetryDelay(maxRetries, attempt, error, { waitedSeconds, random }) {
   const policy = { ...DEFAULT_RETRY, ...(typeof maxRetries === "number" ? { attempts: maxRetries + 1 } : maxRetries) };
   if (!error.retryable || attempt >= policy.attempts) return null;
@@ -180,6 +197,10 @@ export class PollSchedule {
     this.#pollNow = false;
   }
 
+  /**
+   * @param {Claim} claim
+   * @param {{limit: number, now: number}} options
+   */
   claimSucceeded(claim, { limit, now }) {
     this.#failures = 0;
     const count = claim.events.length;
@@ -202,7 +223,11 @@ export class PollSchedule {
     if (!count && !isContended) this.#interval = Math.min(MAX_POLL_SECONDS, this.#interval * 2);
   }
 
-  /** Back off for the server's Retry-After, or else exponentially with full jitter. */
+  /**
+   * Back off for the server's Retry-After, or else exponentially with full jitter.
+   * @param {SdkError} error
+   * @param {number} now
+   */
   claimFailed(error, now) {
     const retryAfter = error.retryAfterSeconds || null;
     const delay =
@@ -251,14 +276,20 @@ export class ReconnectBackoff {
     return retryDelay(this.#random, retryAfter, 0, max);
   }
 
-  /** Return the delay after the server denied access. It is never close to zero. */
+  /**
+   * Return the delay after the server denied access. It is never close to zero.
+   * @param {SdkError} error
+   */
   afterDenial(error) {
     const max = limitForMissingScope(backoffCap(this.#failures), error);
     this.#failures += 1;
     return uniform(this.#random, max / 2, max);
   }
 
-  /** Return the delay after a `reconnect` frame. */
+  /**
+   * Return the delay after a `reconnect` frame.
+   * @param {Extract<Frame, {kind: "reconnect"}>} frame
+   */
   afterReconnectFrame(frame) {
     const delay = retryDelay(this.#random, (frame.retry_after_ms ?? 0) / 1000);
     if (frame.reason !== "replaced") return delay;

@@ -3,6 +3,8 @@ import { randomId } from "./encoding.js";
 import { escapeAll } from "./escape.js";
 import { stringifyJson } from "./json.js";
 
+/** @import { Event, Producer } from "./types.js" */
+
 const KIND = /^[a-z]{1,16}$/;
 const ID = /^[a-z]{1,12}(_[0-9a-f]{32})?$/;
 // Claude Code attaches the file after @, and Codex the skill after $. The others can imitate markup or end a string.
@@ -12,7 +14,10 @@ const INVISIBLE = /(?![ \u00a0\u202f\u3000]|\u200c|\u200d|\ufe0f)[\p{C}\p{Z}\p{D
 const STRAY_SELECTOR = /(?<![\u2100-\u2bff\u{1f000}-\u{1faff}])\ufe0f(?!\u20e3)/gu;
 const STRAY_JOINER = /(?<![\ufe0f\u0620-\u0dff\u2100-\u2bff\u{1f000}-\u{1faff}])[\u200c\u200d]/gu;
 
-/** Return the event as JSON between two marker lines. Only the sender's verified identity appears outside them. */
+/**
+ * Return the event as JSON between two marker lines. Only the sender's verified identity appears outside them.
+ * @param {Event} event
+ */
 export function renderUntrusted(event) {
   const content = {
     type: event.type,
@@ -37,6 +42,7 @@ export function renderUntrusted(event) {
   ].join("\n");
 }
 
+/** @param {Producer} producer */
 function describeSender(producer) {
   if (!producer) return "an unknown sender";
   const signed = producer.signed === true ? "signed request" : "unsigned request";

@@ -32,7 +32,10 @@ export class Verifier {
   /** Maps the digest of each accepted delivery to the time when it can be dropped. */
   #accepted = new Map();
 
-  /** Tests can also pass `clock`, which returns the Unix time in seconds. */
+  /**
+   * Tests can also pass `clock`, which returns the Unix time in seconds.
+   * @param {import("../callbacks.js").VerifierOptions & {clock?: () => number}} [options]
+   */
   constructor({ clock = () => Date.now() / 1000, ...options } = {}) {
     checkNames("Verifier", ["secrets", "jwks"], options);
     const { secrets = null, jwks = null } = options;

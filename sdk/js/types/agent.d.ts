@@ -133,6 +133,7 @@ export class Outage extends Error {
 }
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
+// biome-ignore lint/suspicious/noConfusingVoidType: A handler may end with a call that returns nothing.
 export type HandlerResult = void | undefined | Result | Ack | Ask | Release | Reject | Turn;
 /** Handles one event. Throwing anything but a Release, a Reject or an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;

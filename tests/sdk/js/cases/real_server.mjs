@@ -213,7 +213,7 @@ test("a tenant that requires signatures refuses no request", async () => {
     assert.equal(kind, "ready");
     break;
   }
-  await assert.rejects(client.events.get("evt_" + "0".repeat(32)), NotFound);
+  await assert.rejects(client.events.get(`evt_${"0".repeat(32)}`), NotFound);
   assert.ok(statuses.length > 5 && !statuses.includes(401), `${statuses}`);
   await client.close();
 });

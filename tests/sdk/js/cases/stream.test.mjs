@@ -194,7 +194,7 @@ test("tabs share one stream, and another tab takes over when the leader closes",
     [first, second].map(({ worker }) => worker.schedule.hasStream),
     [true, true],
   );
-  [first, second].forEach(({ worker }) => worker.schedule.claimStarted());
+  for (const { worker } of [first, second]) worker.schedule.claimStarted();
   [...open][0].write(frame("inbox_updated", { cursor_hint: 3 }));
   await flush();
   assert.equal(second.worker.schedule.dueAt(), -Infinity, "The leader forwards the notification.");
