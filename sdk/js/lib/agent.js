@@ -43,6 +43,7 @@ const OPTIONS = [...Object.keys(DEFAULT_OPTIONS), "projects", "consumer", "recov
 
 /** Runs a handler for each event in an inbox. types/agent.d.ts documents the options. */
 export class Agent {
+  /** @type {AgentOptions} */
   #options;
   /** @type {Worker | null} */
   #worker = null;

@@ -219,6 +219,7 @@ class Waiter {
     this.#signal?.throwIfAborted();
     this.#sentAt = this.#clock.now();
     const timeout = Math.min(this.#client.core.timeout, Math.max(MIN_READ_SECONDS, this.#remaining - waitSeconds));
+    // @ts-expect-error: Importing the class would be a cycle, and `constructor` is typed as a plain function.
     return new this.#client.constructor(this.#client.core.with({ maxRetries: 0, timeout, signal: this.#signal }));
   }
 

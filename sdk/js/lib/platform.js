@@ -9,7 +9,7 @@ const AsyncLocalStorage =
 const NO_CONTEXT = { run: (_delivery, callback) => callback(), getStore: () => undefined };
 
 /** Everything that differs between runtimes. These values are for browsers and edge runtimes. node.js overrides them. */
-export const platform = {
+export const platform = Object.seal({
   crypto: globalThis.crypto,
   /** The User-Agent header. A page cannot set it. */
   userAgent: null,
@@ -36,7 +36,7 @@ export const platform = {
   allowManyListeners: (_signal) => {},
   /** Call a function on SIGTERM and SIGINT. Returns the function to call when the worker has stopped. */
   onStopSignal: (_stop) => () => {},
-};
+});
 
 /** The package version. A test checks that it equals the server's. */
 export const version = "0.1.0";

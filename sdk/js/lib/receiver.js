@@ -33,6 +33,7 @@ const NOT_AN_EVENT =
 /** A callback's endpoint. Its private methods return a response as {status, headers, body}. */
 export class Receiver {
   #handler;
+  /** @type {ReceiverOptions} */
   #options;
   #verifier;
   #client;
