@@ -2,7 +2,7 @@
 import { ConfigurationError } from "./errors.js";
 import { escapeControls } from "./escape.js";
 
-/** @import { Log } from "./types.js" */
+/** @import { AgentOptions, Log } from "./types.js" */
 
 const LOG_LEVELS = ["info", "warn", "error"];
 const CONSOLE_LOG = {
@@ -12,7 +12,11 @@ const CONSOLE_LOG = {
 };
 export const HANDLER_OPTIONS = { sendTraces: true, outageErrors: [], log: CONSOLE_LOG };
 
-/** Throw if a handler or one of its options is of the wrong kind. */
+/**
+ * Throw if a handler or one of its options is of the wrong kind.
+ * @param {unknown} handler
+ * @param {AgentOptions} options
+ */
 export function checkHandler(handler, { log, outageErrors }) {
   checkFunction("handler", handler);
   for (const level of LOG_LEVELS) checkFunction(`log.${level}`, log?.[level]);

@@ -184,7 +184,7 @@ export class Receiver {
 
 /**
  * Return a client that gives up in time to report an outage. A timeout of the callback could use an attempt.
- * @param {Client} client
+ * @param {ReceiverOptions["client"]} client
  * @param {Delivery} delivery
  */
 function limitWaits(client, delivery) {
