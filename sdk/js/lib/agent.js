@@ -282,6 +282,7 @@ export class Worker {
   #dispatch(claim, limit) {
     const claimed = this.leases.returnToHandlers(claim).map((event) => new Delivery(event, this.clock));
     for (const delivery of claimed) {
+      delivery.agentId = this.client.agentId;
       delivery.claimId = claim.claim_id;
       this.leases.add(delivery, claim.sent_at, delivery.event.lease_remaining_ms / 1000);
     }

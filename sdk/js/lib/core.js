@@ -128,8 +128,10 @@ export class ClientCore {
     return this.delivery?.event.event_id ?? (platform.environment().RESTANTE_EVENT_ID || null);
   }
 
-  /** The project of the event that is being handled, or null. `restante-agent listen --exec` sets the variables. */
+  /** The project of the event that this agent is handling, or null. `restante-agent listen --exec` sets the variables. */
   get eventProject() {
+    const handlingId = this.delivery?.agentId ?? this.agentId;
+    if (!this.isAgent || handlingId !== this.agentId) return null;
     const { RESTANTE_EVENT_ID: eventId, RESTANTE_PROJECT: project } = platform.environment();
     return this.delivery?.event.project ?? ((eventId && project) || null);
   }

@@ -70,7 +70,9 @@ export class Delivery {
   /** @type {StopReason | null} */
   stopReason = null;
   skipped = false;
-  // The next nine fields are for the worker only.
+  // The fields below are for the SDK only.
+  /** The agent that handles the event. It is null in a receiver that was given no client. */
+  agentId = null;
   /** Never save this, or an event that kills its worker could resume. */
   claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */

@@ -94,6 +94,7 @@ export class Receiver {
       return { status: 501, headers: { "content-type": "text/plain" }, body: NOT_AN_EVENT };
     }
     const delivery = new Delivery(received.body, systemClock);
+    delivery.agentId = this.#options.client?.agentId ?? null;
     delivery.leaseDeadline = deadline; // The server renews the lease until then.
     const outcome = await this.#callHandler(delivery);
     if (outcome === null) return { status: 504 };

@@ -167,10 +167,11 @@ test("in a handler, a memory call without a project uses the event's project", a
     await client.memory.patch("count", {});
     await client.memory.delete("count");
     await client.memory.get("count", { project: "mail" });
+    await createFixture({ clientId: "agt_other", fetch: inbox.fetch }).client.memory.get("count");
   });
   await client.memory.get("count");
   const projects = inbox.requests.flatMap(({ path }) => /\/memory\/(.*)\//.exec(path)?.[1] ?? []);
-  assert.deepEqual(projects, ["hr", "hr", "hr", "hr", "mail", "~"]);
+  assert.deepEqual(projects, ["hr", "hr", "hr", "hr", "mail", "~", "~"]);
 });
 
 test("a turn's omitted projects are those of its claimed event", async () => {
