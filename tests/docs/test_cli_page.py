@@ -27,7 +27,9 @@ def test_cli_page_is_current() -> None:
 
 
 def test_listen_page_names_each_variable_of_a_command() -> None:
-    source = (ROOT / "sdk/python/restante_agent/listener/command_handler.py").read_text("utf-8")
+    source = (ROOT / "sdk/python/restante_agent/runner/listener/command_handler.py").read_text(
+        "utf-8"
+    )
     page = (ROOT / "docs/reference/listen.md").read_text("utf-8")
     assert set(re.findall(r"RESTANTE_\w+", source)) <= set(re.findall(r"RESTANTE_\w+", page))
 

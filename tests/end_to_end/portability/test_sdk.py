@@ -36,7 +36,7 @@ with get_handler_context().waiting():
 """
 STOPPED_COMMAND = """
 import os, sys
-from restante_agent.listener.child_process import ChildProcess
+from restante_agent.runner.listener.child_process import ChildProcess
 from tests.support.waiting import wait_until
 inner = "import os, time; print(os.getpid(), flush=True); time.sleep(60)"
 outer = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {inner!r}])"

@@ -12,7 +12,7 @@ import pytest
 
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, ConfigurationError, Reader
 from restante_agent.callbacks import Receiver
-from restante_agent.listener.processes import check_command, parse_command
+from restante_agent.runner.listener.processes import check_command, parse_command
 from tests.sdk.python.agents import make_agent, noop_handler
 from tests.sdk.python.fake_responses import AGENT, BASE, SECRET
 from tests.sdk.python.fake_server import FakeServer

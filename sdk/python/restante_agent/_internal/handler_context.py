@@ -62,7 +62,7 @@ def caused_by(event_id: str | None) -> Iterator[None]:
 
 @contextmanager
 def _tell_listener() -> Iterator[None]:
-    """Stay connected to `listen` during the block. See `restante_agent.listener.wait_socket`."""
+    """Stay connected to `listen` during the block. See `restante_agent.runner.listener.wait_socket`."""
     with ExitStack() as stack:
         connection = None
         port, _, secret = os.environ.get(WAIT_SOCKET_VARIABLE, "").partition(":")

@@ -11,8 +11,8 @@ from typing import Any
 import click
 
 from restante_agent._internal.logs import print_text
-from restante_agent.forges.forge import post_comment
-from restante_agent.listener.command_handler import EX_UNAVAILABLE
+from restante_agent.runner.forges.forge import post_comment
+from restante_agent.runner.listener.command_handler import EX_UNAVAILABLE
 from restante_agent.types.outcomes import AttemptFailed, Outage
 
 

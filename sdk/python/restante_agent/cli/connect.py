@@ -19,8 +19,8 @@ from restante_agent.auth.store import SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, pass_connection, projects_option
 from restante_agent.cli.output import print_json
 from restante_agent.errors import ConfigurationError
-from restante_agent.interactive.configurations import HARNESSES, AgentCommands, join_command
 from restante_agent.protocol.network import CA_FILE_VARIABLE, HEADERS_VARIABLE, find_route
+from restante_agent.runner.interactive.configurations import HARNESSES, AgentCommands, join_command
 
 _NEXT_STEPS = {
     "claude": "Start Claude Code. It wakes when an event arrives, and calls the restante tools"

@@ -23,19 +23,19 @@ from restante_agent.cli.options import (
     pass_credentials_option,
     projects_option,
 )
-from restante_agent.harnesses.options import HARNESSES, HarnessOptions
-from restante_agent.harnesses.review import Repository
-from restante_agent.listener.child_process import TIMEOUT_SECONDS
-from restante_agent.listener.command_handler import CommandHandler
-from restante_agent.listener.environment import remove_secrets
-from restante_agent.listener.event_filter import EventFilter, SkipCounter
-from restante_agent.listener.processes import check_command, parse_command
-from restante_agent.listener.results.options import (
+from restante_agent.runner.harnesses.options import HARNESSES, HarnessOptions
+from restante_agent.runner.harnesses.review import Repository
+from restante_agent.runner.listener.child_process import TIMEOUT_SECONDS
+from restante_agent.runner.listener.command_handler import CommandHandler
+from restante_agent.runner.listener.environment import remove_secrets
+from restante_agent.runner.listener.event_filter import EventFilter, SkipCounter
+from restante_agent.runner.listener.processes import check_command, parse_command
+from restante_agent.runner.listener.results.options import (
     CONFIRM_TIMEOUT_SECONDS,
     DEFAULT_INBOX,
     ResultOptions,
 )
-from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.runner.listener.wait_socket import WaitSocket
 from restante_agent.types.outcomes import Ack, Action
 from restante_agent.worker.agent import Agent, Handler
 from restante_agent.worker.delivery import WorkerDelivery

@@ -23,10 +23,10 @@ from restante_agent.cli.output import exit_with_error, print_fields, print_json
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import HEADERS_VARIABLE
-from restante_agent.service.launchd import LaunchdService
-from restante_agent.service.manager import UserService
-from restante_agent.service.plan import CheckFailure, ServicePlan, plan_service
-from restante_agent.service.systemd import SystemdService
+from restante_agent.runner.service.launchd import LaunchdService
+from restante_agent.runner.service.manager import UserService
+from restante_agent.runner.service.plan import CheckFailure, ServicePlan, plan_service
+from restante_agent.runner.service.systemd import SystemdService
 
 DEFAULT_NAME = "default"
 MANAGERS: dict[str, Callable[[str], UserService]] = {

@@ -24,8 +24,8 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.cli.usage import FAILED, FALLBACK, STOPPED, WakeSafeParsing
-from restante_agent.interactive.wake import describe_error, wait_and_wake
-from restante_agent.listener.child_process import TIMEOUT_SECONDS
+from restante_agent.runner.interactive.wake import describe_error, wait_and_wake
+from restante_agent.runner.listener.child_process import TIMEOUT_SECONDS
 
 
 def _avoid(code: int, wake_code: int) -> int:

@@ -17,11 +17,11 @@ import anyio
 
 from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.state_directory import consumer_name, state_directory
-from restante_agent.interactive.sessions import Caller
 from restante_agent.mcp.lease_keeper import LeaseKeeper
 from restante_agent.mcp.offline import SavedCatalog
 from restante_agent.mcp.proxy import TOOL_RETRY, Proxy
 from restante_agent.mcp.watchdog import Watchdog
+from restante_agent.runner.interactive.sessions import Caller
 
 CHECK_SECONDS = 0.25
 

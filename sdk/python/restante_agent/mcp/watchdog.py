@@ -29,7 +29,7 @@ from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.clock import elapsed_seconds, sleep
 from restante_agent._internal.logs import log, log_to_stderr
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
-from restante_agent.listener.processes import NEW_PROCESS_GROUP
+from restante_agent.runner.listener.processes import NEW_PROCESS_GROUP
 
 DISMISSED = b"done\n"
 RETRY_SECONDS = 1.0

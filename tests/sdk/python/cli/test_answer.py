@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante_agent.harnesses.answer import join_answer
+from restante_agent.runner.harnesses.answer import join_answer
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import psutil
 
-from restante_agent.harnesses.process import HarnessProcess
-from restante_agent.listener.child_process import ChildProcess
+from restante_agent.runner.harnesses.process import HarnessProcess
+from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.types import StopReason
 from tests.sdk.python.agents import make_delivery
 from tests.support.processes import is_running

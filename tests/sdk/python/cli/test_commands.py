@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from restante_agent.listener.environment import remove_secrets
+from restante_agent.runner.listener.environment import remove_secrets
 from tests.sdk.python.command_line import Cli
 from tests.sdk.python.fake_responses import AGENT, SECRET, problem
 from tests.support.processes import is_running

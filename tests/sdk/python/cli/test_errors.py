@@ -10,7 +10,7 @@ import pytest
 from restante_agent.cli.options import Connection
 from restante_agent.cli.output import exit_with_error
 from restante_agent.errors import ConfigurationError, InvalidClient, Problem, ValidationFailed
-from restante_agent.listener.processes import check_command
+from restante_agent.runner.listener.processes import check_command
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 
 from examples.pull_requests.fake_github import NAME
 from restante_agent.cli.comment import github_comment
-from restante_agent.forges.forge import ForgeApi, warn_without_token
+from restante_agent.runner.forges.forge import ForgeApi, warn_without_token
 from tests.support.github import LOST_RESPONSE, REVIEW, TOKEN, FailingGitHub, serve_github
 from tests.support.scripted_model import Json
 

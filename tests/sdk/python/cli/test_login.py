@@ -19,7 +19,7 @@ import trustme
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
-from restante_agent.listener.questions import ApprovalInbox
+from restante_agent.runner.listener.questions import ApprovalInbox
 from tests.end_to_end.acceptance.proxies import Nginx
 from tests.sdk.python.auth.fake_oauth_server import no_keychain
 from tests.sdk.python.command_line import COMMAND

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from restante_agent.listener.child_process import ChildProcess
-from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.runner.listener.child_process import ChildProcess
+from restante_agent.runner.listener.wait_socket import WaitSocket
 from tests.support.waiting import wait_until
 
 

@@ -14,8 +14,8 @@ from click.testing import CliRunner
 
 from restante_agent import Publication
 from restante_agent.cli.main import main
-from restante_agent.interactive.sessions import find_codex_thread
-from restante_agent.interactive.wake import describe_events
+from restante_agent.runner.interactive.sessions import find_codex_thread
+from restante_agent.runner.interactive.wake import describe_events
 from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.fake_responses import AGENT, SECRET, problem
 from tests.sdk.python.fake_server import FakeServer

@@ -18,9 +18,9 @@ from restante_agent import Client, ConfigurationError, Publication
 from restante_agent.callbacks import make_key_fetcher
 from restante_agent.cli.env_file import read_env_file
 from restante_agent.errors import IntermediaryError
-from restante_agent.listener.environment import remove_secrets
 from restante_agent.outbox import enqueue
 from restante_agent.protocol.network import find_route
+from restante_agent.runner.listener.environment import remove_secrets
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.config import check_origin
 from tests.docs.pages import find_blocks

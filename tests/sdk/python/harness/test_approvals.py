@@ -10,10 +10,10 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from restante_agent.harnesses.approvals import EventApprovals
-from restante_agent.harnesses.base import PermissionRequest
-from restante_agent.listener.questions import ApprovalInbox
-from restante_agent.listener.record_store import RecordStore
+from restante_agent.runner.harnesses.approvals import EventApprovals
+from restante_agent.runner.harnesses.base import PermissionRequest
+from restante_agent.runner.listener.questions import ApprovalInbox
+from restante_agent.runner.listener.record_store import RecordStore
 from tests.blueprints.console.support.html import parse
 from tests.sdk.python.harness.approvals import EMAIL, DeliveryWithoutWorker, Questions, append
 from tests.sdk.python.harness.settings import LOCAL_TRACKER, write_servers
@@ -174,7 +174,7 @@ def test_two_runs_that_wait_for_one_question_allow_one_call(
             )
         return False
 
-    with patch("restante_agent.listener.questions.get_handler_context"):
+    with patch("restante_agent.runner.listener.questions.get_handler_context"):
         EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
             request, accept_and_retry
         )
@@ -224,7 +224,7 @@ def test_accept_after_a_lost_lease_is_left_for_the_retry(
     harness, allow = Mock(store=RecordStore(station.home / "store")), Mock()
     request = PermissionRequest(*append("one"), allow, Mock())
     for event, calls in ((lost, 0), (held, 1)):
-        with patch("restante_agent.listener.questions.get_handler_context"):
+        with patch("restante_agent.runner.listener.questions.get_handler_context"):
             EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
                 request, accept
             )

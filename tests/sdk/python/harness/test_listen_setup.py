@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from restante_agent.cli.main import main
-from restante_agent.harnesses.codex import parse_reset_time
-from restante_agent.listener.record_store import KEEP_SECONDS, RecordStore
+from restante_agent.runner.harnesses.codex import parse_reset_time
+from restante_agent.runner.listener.record_store import KEEP_SECONDS, RecordStore
 
 pytestmark = pytest.mark.quick
 

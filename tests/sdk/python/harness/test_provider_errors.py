@@ -11,12 +11,12 @@ from unittest.mock import patch
 import pytest
 
 from restante_agent import Ack, AttemptFailed, Outage
-from restante_agent.harnesses.base import Run
-from restante_agent.harnesses.claude import ClaudeCode
-from restante_agent.harnesses.codex import Codex
-from restante_agent.harnesses.handler import HarnessHandler
-from restante_agent.harnesses.writable import WritableFolders
-from restante_agent.listener.record_store import RecordStore
+from restante_agent.runner.harnesses.base import Run
+from restante_agent.runner.harnesses.claude import ClaudeCode
+from restante_agent.runner.harnesses.codex import Codex
+from restante_agent.runner.harnesses.handler import HarnessHandler
+from restante_agent.runner.harnesses.writable import WritableFolders
+from restante_agent.runner.listener.record_store import RecordStore
 from restante_agent.worker.delivery import WorkerDelivery
 from tests.sdk.python.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (

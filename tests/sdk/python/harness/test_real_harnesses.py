@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Publication
-from restante_agent.interactive.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
-from restante_agent.interactive.wake import RENEWAL_MESSAGE
+from restante_agent.runner.interactive.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
+from restante_agent.runner.interactive.wake import RENEWAL_MESSAGE
 from tests.sdk.python.logins import get_state_dir, log_in_home
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
 from tests.support.programs.mcp_clients import interactive, launch

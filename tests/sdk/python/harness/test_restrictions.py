@@ -15,10 +15,10 @@ from click.testing import CliRunner
 
 from restante_agent._internal.state_directory import state_directory
 from restante_agent.cli.main import main
-from restante_agent.harnesses import claude_rules, codex_rules
-from restante_agent.harnesses.base import Usage
-from restante_agent.harnesses.claude_rules import collect_restrictions, list_unreadable
-from restante_agent.harnesses.instructions import FolderInstructions
+from restante_agent.runner.harnesses import claude_rules, codex_rules
+from restante_agent.runner.harnesses.base import Usage
+from restante_agent.runner.harnesses.claude_rules import collect_restrictions, list_unreadable
+from restante_agent.runner.harnesses.instructions import FolderInstructions
 from tests.sdk.python.harness.settings import CODEX_WRITES
 from tests.sdk.python.harness.workstation import PROVIDER_KEY, Workstation
 from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER
@@ -258,7 +258,7 @@ def test_secret_that_codex_cannot_hide_is_refused(home: Path) -> None:
     for options in ("--env-file=a[1].env", "--folder=state/work --state-dir=state"):
         (home / "state/work").mkdir(parents=True, exist_ok=True)
         assert read_error(home, f"{CODEX} {options}") == ""
-        with patch("restante_agent.harnesses.codex._SYSTEM_FOLDERS", [str(home)]):
+        with patch("restante_agent.runner.harnesses.codex._SYSTEM_FOLDERS", [str(home)]):
             assert "cannot hide the credentials" in read_error(home, f"{CODEX} {options}")
 
 

@@ -25,9 +25,9 @@ from restante_agent import Ack, Reject, Release
 from restante_agent.cli.listen import listen as listen_command
 from restante_agent.cli.service import parse_plan
 from restante_agent.errors import ConfigurationError, Stopped
-from restante_agent.listener.questions import ApprovalInbox
-from restante_agent.listener.results.handler import ResultCommand, ResultHandler, ResultStore
-from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.runner.listener.questions import ApprovalInbox
+from restante_agent.runner.listener.results.handler import ResultCommand, ResultHandler, ResultStore
+from restante_agent.runner.listener.wait_socket import WaitSocket
 from restante_agent.types import RunReport, StopReason
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from restante_agent import Publication
-from restante_agent.interactive.wake import describe_events
+from restante_agent.runner.interactive.wake import describe_events
 from tests.docs.pages import blocks
 from tests.sdk.python.logins import get_state_dir, log_in_home
 from tests.sdk.python.mcp.mcp_client import read_content, read_field

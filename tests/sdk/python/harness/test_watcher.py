@@ -15,9 +15,9 @@ from restante_agent import AsyncClient, Client, Publication
 from restante_agent._internal import clock as agent_clock
 from restante_agent._internal.http import Request
 from restante_agent.errors import IntermediaryError
-from restante_agent.interactive import watcher as watcher_module
-from restante_agent.interactive.watcher import WakePauses, WakeWatcher
 from restante_agent.resources.base import Call
+from restante_agent.runner.interactive import watcher as watcher_module
+from restante_agent.runner.interactive.watcher import WakePauses, WakeWatcher
 from tests.sdk.python.real_server import PROJECT, SdkServer
 from tests.support.clock import FakeClock
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from restante_agent.cli import service as commands
 from restante_agent.cli.main import main
-from restante_agent.service.plan import Listener
+from restante_agent.runner.service.plan import Listener
 
 AWKWARD = 'a %h $X ${X} "q" \' \\n \n\t; <&> 日本\\'
 

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from restante_agent.cli import service as commands
-from restante_agent.service.systemd import SystemdService
+from restante_agent.runner.service.systemd import SystemdService
 
 
 @pytest.fixture(autouse=True)

@@ -15,9 +15,9 @@ import pytest
 from restante_agent._internal import clock
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.cli import service as commands
-from restante_agent.service.launchd import LaunchdService
-from restante_agent.service.plan import CheckFailure, Listener
-from restante_agent.service.systemd import SystemdService
+from restante_agent.runner.service.launchd import LaunchdService
+from restante_agent.runner.service.plan import CheckFailure, Listener
+from restante_agent.runner.service.systemd import SystemdService
 from tests.sdk.python.service.command_line import AWKWARD, print_listener, run_service
 
 pytestmark = pytest.mark.quick

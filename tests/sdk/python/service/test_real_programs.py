@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from restante_agent import Publication
 from restante_agent.cli.main import main
-from restante_agent.service.plan import Listener
+from restante_agent.runner.service.plan import Listener
 from tests.sdk.python.harness.settings import LOCAL_TRACKER
 from tests.sdk.python.logins import log_in_home
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer

@@ -1,0 +1,114 @@
+"""Which pull requests need a review.
+
+Source: https://docs.github.com/en/webhooks/webhook-events-and-payloads#pull_request
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from restante_agent._internal.logs import log
+from restante_agent.client import Client
+from restante_agent.errors import RestanteError
+from restante_agent.runner.forges.forge import FORGES, Forge, ForgeApi
+from restante_agent.types import Event
+
+ACTIONS = ("opened", "reopened", "synchronize", "synchronized", "ready_for_review")
+DRAFT_TITLE = re.compile(r"\[?(wip|draft)[]:]", re.IGNORECASE)
+"""In Gitea and Forgejo, a draft becomes ready when this is removed from its title."""
+_TEAM = ("OWNER", "MEMBER", "COLLABORATOR")
+_ANY_PULL_REQUEST = re.compile(r"pull_?request|merge_request|\.pr:")
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class TrustRules:
+    """Trusts a repository's team, and `logins`."""
+
+    forge: Forge
+    repository: str
+    logins: Collection[str]
+    environ: Mapping[str, str]
+
+    def find_skip_reason(self, payload: Mapping[str, Any]) -> str | None:
+        """Return why a `pull_request` webhook needs no review, or None if it needs one."""
+        pull, repository, action = payload["pull_request"], payload["repository"], payload["action"]
+        if "closed" in (action, pull.get("state")):
+            return "it was closed"
+        match payload:
+            case {"changes": {"title": {"from": str(old)}}} if self.forge is not FORGES["github"]:
+                action = "ready_for_review" if DRAFT_TITLE.match(old) else action
+        if action not in ACTIONS:
+            return f"the action {action[:50]!r} brings no new code"
+        if pull.get("draft"):
+            return "it is a draft"
+        match pull.get("user"):
+            case {"type": "Bot", "login": str(bot)} if bot.lower() not in map(
+                str.lower, self.logins
+            ):
+                return f"its author is a bot. To review it, add --trust {shlex.quote(bot[:50])}"
+        # Only invited people can open a pull request in a private repository.
+        return None if repository.get("private") else self._explain_distrust(payload)
+
+    def has_trusted_author(self, text: str) -> bool:
+        """Search the start of a webhook's JSON, in which the author is the first user."""
+        first = dict(reversed(re.findall(r'"(login|author_association)":\s*"([^"]*)"', text)))
+        return first.get("author_association") in _TEAM or self._trusts(first.get("login", ""))
+
+    def _explain_distrust(self, payload: Mapping[str, Any]) -> str | None:
+        pull, name = payload["pull_request"], payload["repository"]["full_name"]
+        if not pull["user"]:
+            return "its author's account was deleted"
+        author, sender = pull["user"]["login"], payload["sender"]["login"]
+        member = author if pull.get("author_association") in _TEAM else None
+        # Pushing to the repository's own branch takes write access, but pushing to a fork does not.
+        is_fork = (pull["head"].get("repo") or {}).get("full_name") != name
+        for login in (author, sender) if is_fork and sender != author else (author,):
+            if login != member and not self._trusts(login):
+                return f"{login[:50]} is not trusted. To change that, add --trust {login[:50]}"
+        return None
+
+    def _trusts(self, login: str) -> bool:
+        return login.lower() in map(str.lower, self._iter_logins())
+
+    def _iter_logins(self) -> Iterator[str]:
+        yield from self.logins
+        # Never use the `permissions` in Gitea's webhook. They say `admin` for a stranger's push.
+        if path := self.forge.team_path:
+            team = ForgeApi(self.forge, self.environ).send(
+                "GET", f"/repos/{self.repository}/{path}"
+            )
+            yield from (user["login"] for user in team)
+
+
+def find_review(client: Client, event: Event, progress: Mapping[str, Any]) -> str | None:
+    """Return the ID of the event with the latest completed review, if it has this progress.
+
+    Only the agent can write progress, and all of its machines can read it.
+    """
+    found, cursor, has_more = None, None, event.ordering_sequence != 1
+    try:
+        while has_more:
+            page = client.events.list(cursor, limit=100, projects=[event.project])
+            for other in page.events:
+                if other.status == "completed" and other.ordering_key == event.ordering_key:
+                    detail = client.events.get(other.event_id)
+                    if isinstance(detail.progress, dict) and detail.result:
+                        found = other.event_id if detail.progress == progress else None
+            cursor, has_more = page.next_cursor, page.has_more
+    except RestanteError as error:  # A second review does less harm than none.
+        log.warning("Cannot read the inbox, so a diff may be reviewed twice: %s", error)
+        return None
+    return found
+
+
+def is_from_unknown_forge(event: Mapping[str, Any]) -> bool:
+    """Return whether an event is a webhook about a pull request that `FORGES` does not cover."""
+    match event:
+        case {"producer": {"kind": "source"}, "type": str(name), "payload": dict(payload)}:
+            is_pull_request = "pull_request" in payload or bool(_ANY_PULL_REQUEST.search(name))
+            return is_pull_request and name.partition(".")[0] not in FORGES
+    return False
