@@ -11,6 +11,7 @@ from typing import Any, TypedDict
 from langgraph.checkpoint.sqlite import SqliteSaver
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
+from pydantic_core import to_jsonable_python
 
 from restante_agent import Agent, Ask, Client
 
@@ -40,6 +41,15 @@ graph = builder.compile(checkpointer=SqliteSaver(connection))
 client = Client()
 
 
+def build_question(pause):
+    value = to_jsonable_python(pause.value, fallback=repr, bytes_mode="base64")
+    if isinstance(value, str):
+        value = {"text": value}
+    elif not (isinstance(value, dict) and "text" in value):
+        value = {"text": "Continue?", "proposal": value}
+    return Ask("approvals", {**value, "interrupt_id": pause.id}, type="request")
+
+
 def read_decision(answer):
     if answer.answered_by is None:  # Any agent can write a result that says "accept".
         return {"decision": "unanswered"}
@@ -59,7 +69,7 @@ def handle(delivery):
         pauses = graph.invoke(resume, config, durability="sync").get("__interrupt__")
     if pauses:
         print("Waiting for approval.")
-        return Ask("approvals", {**pauses[0].value, "interrupt_id": pauses[0].id})
+        return build_question(pauses[0])
     return None
 
 

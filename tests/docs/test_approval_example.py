@@ -79,8 +79,18 @@ def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> Non
         ]
 
 
-def test_each_interrupt_gets_its_own_answer(tmp_path: Path) -> None:
+def test_each_interrupt_is_asked_and_gets_its_own_answer(tmp_path: Path) -> None:
     (tmp_path / "instance").mkdir()
-    answers = json.loads(run_with_frameworks("approval_graphs", tmp_path)[-1])
+    questions, answers = json.loads(run_with_frameworks("approval_graphs", tmp_path)[-1])
     equal_questions = ("sequence", "one node", "parallel", "subgraph")
     assert answers == {"draft": [[1]]} | {name: [[1], [2]] for name in equal_questions}
+    assert questions == [
+        {"text": "Go on?"},
+        {"text": "Continue?", "proposal": ["a", "b"]},
+        {"text": "Continue?", "proposal": 0},
+        {"text": "Continue?", "proposal": None},
+        {"text": "Go on?", "type": "tool call"},
+        {"text": "Continue?", "proposal": {"day": "2030-01-02"}},
+        {"text": "Continue?", "proposal": {"amount": 5}},
+        {"text": "Continue?", "proposal": [1]},
+    ]

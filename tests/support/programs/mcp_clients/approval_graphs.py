@@ -5,16 +5,22 @@
 import json
 from collections import Counter, defaultdict
 from contextlib import suppress
+from datetime import date
 from types import SimpleNamespace
 
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, StateGraph
 from langgraph.types import interrupt
+from pydantic import BaseModel
 
 from examples import langgraph_approval as example
 
 runs = Counter()
 answers = defaultdict(set)
+
+
+class Refund(BaseModel):
+    amount: int
 
 
 def ask_first(_):
@@ -40,6 +46,19 @@ def ask_twice(state):
 def ask_about_draft(_):
     runs["draft"] += 1
     answers["draft"].add(interrupt({"text": "Send?", "proposal": runs["draft"]})["value"])
+
+
+def show_question(value):
+    """Return the question for an interrupt's value, and check that one answer ends the graph."""
+
+    def ask(_):
+        answers["ask"].add(interrupt(value)["value"])
+
+    assert answer_questions(build([ask])) == [[1]]
+    delivery = SimpleNamespace(event_id="evt_2", payload={}, answer=None)
+    payload = dict(example.handle(delivery).question.payload)
+    del payload["interrupt_id"]
+    return payload
 
 
 def build(*branches):
@@ -77,4 +96,16 @@ GRAPHS = {
     "subgraph": build().add_node("inner", subgraph).add_edge(START, "inner"),
     "draft": build([ask_about_draft]),
 }
-print(json.dumps({name: answer_questions(builder) for name, builder in GRAPHS.items()}))
+VALUES = [
+    "Go on?",
+    ["a", "b"],
+    0,
+    None,
+    {"text": "Go on?", "type": "tool call"},
+    {"day": date(2030, 1, 2)},
+    Refund(amount=5),
+    {1},
+]
+questions = [show_question(value) for value in VALUES]
+received = {name: answer_questions(builder) for name, builder in GRAPHS.items()}
+print(json.dumps([questions, received]))
