@@ -16,7 +16,7 @@ import anyio
 
 from restante_agent._internal import checks
 from restante_agent._internal.clock import elapsed_seconds
-from restante_agent._internal.handler_context import caused_by
+from restante_agent._internal.handler_context import HandlerContext, use_context
 from restante_agent._internal.logs import log
 from restante_agent.callbacks.adapters import (
     AsgiApplication,
@@ -101,6 +101,7 @@ class Receiver:
         self._outage_errors = checks.check_outage_errors(outage_errors)
         self._verifier = Verifier(secrets=secrets, jwks=jwks, _clock=_clock)
         self._api = ApiSettler(client)
+        self._agent_id = client.session.agent_id if client else None
         # FastAPI's `add_route` accepts an ASGI application, but its annotation does not.
         self.asgi: Callable[..., Any] = AsgiApplication(partial(self._respond, AsyncRuntime()))
 
@@ -151,8 +152,9 @@ class Receiver:
     async def _run_handler(self, runtime: Runtime, delivery: WorkerDelivery) -> Action | None:
         """Call the handler and return what to send to the server, or None if it has stopped."""
         event = delivery.event
+        context = HandlerContext(event.event_id, project=event.project, agent_id=self._agent_id)
         try:
-            with caused_by(event.event_id), trace_handler(event) as delivery.traceparent:
+            with use_context(context), trace_handler(event) as delivery.traceparent:
                 try:
                     with actions.log_caught_outcome(event.event_id):
                         result = await self._call_handler(runtime, delivery)

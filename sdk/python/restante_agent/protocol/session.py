@@ -9,6 +9,7 @@ from random import Random
 from urllib.parse import urlencode, urlsplit
 
 from restante_agent import _json, errors
+from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import (
     NO_RETRY,
     Authorize,
@@ -89,6 +90,12 @@ class ApiSession:
         credentials = self.credentials
         is_automatic = isinstance(credentials, ClientCredentials) and credentials.scope is None
         return is_automatic and self.is_agent
+
+    def choose_project(self, named: str | None = None) -> str | None:
+        """Return `named`, or else the project of the event that this agent is handling, or None."""
+        context = get_handler_context()
+        is_handling = self.is_agent and context.agent_id in (None, self.credentials.principal_id)
+        return context.project if named is None and is_handling else named
 
     def require_credentials(self) -> ClientCredentials | LoginCredentials:
         """Return the credentials, or raise the error that says why the client has none."""

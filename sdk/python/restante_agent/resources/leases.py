@@ -31,7 +31,7 @@ from restante_agent.resources.base import (
     quote_segment,
 )
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.publishing import fill_in_cause, get_turn_scope
+from restante_agent.resources.publishing import fill_in_cause, fill_in_project, get_turn_scope
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import (
     Ack,
@@ -322,12 +322,15 @@ class Leases(Resource[Mode]):
         """
         body = _group_by_operation(settlements)
         publications = fill_in_cause(to_publications(publish), get_handler_context().causation_id)
+        if project := self.session.choose_project():
+            memory = [replace(write, project=write.project or project) for write in memory]
+            publications = fill_in_project(publications, project)
         if memory:
             body["memory"] = [write.as_json() for write in memory]
         if publications:
             body["publish"] = [item.as_json() for item in publications]
         if settlements and not projects:
-            projects = [DEFAULT_PROJECT]
+            projects = [project or DEFAULT_PROJECT]
         # A question needs a scope in its event's project, which only the server knows.
         asks = any(isinstance(item.action, Ask) for item in settlements)
         request = replace(

@@ -35,7 +35,7 @@ class Memory(Resource[Mode]):
         Args:
             key: The key.
             default: If the key does not exist, return an entry with this value and version 0.
-            project: The key's project, if it is not the agent's default.
+            project: The key's project. The default is the handled event's, or else the agent's.
 
         Raises:
             NotFound: The key does not exist, and there is no `default`.
@@ -48,7 +48,7 @@ class Memory(Resource[Mode]):
                 return None
             return MemoryEntry(project=slug, key=key, value=default, version=0)
 
-        request = build_get(self._key_path(None, project, key))
+        request = build_get(self._key_path(None, self.session.choose_project(project), key))
         return Call(request, build_parser(MemoryEntry), if_missing=build_default)
 
     @endpoint
@@ -69,7 +69,7 @@ class Memory(Resource[Mode]):
         Args:
             key: The key.
             value: Any JSON value of up to 256 KiB. None stores null and does not delete the key.
-            project: The key's project, if it is not this client's default.
+            project: The key's project. The default is the handled event's, or else this client's.
             if_version: Write only if the key is at this version. 0 means that it must not exist.
             agent_id: The name or ID of another agent to write to, with the ``peer_memory`` grant.
             notify: Send the agent an event, even for a write to its own memory.
@@ -144,6 +144,7 @@ class Memory(Resource[Mode]):
         *,
         notify: bool,
     ) -> Call[MemoryEntry]:
+        project = self.session.choose_project(project)
         headers: dict[str, str] = {}
         if if_version is not None:
             headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}

@@ -42,7 +42,7 @@ class MemoryWrite:
     """A memory write in a turn. A `value` of None deletes the key.
 
     With `if_version`, the key must be at that version. 0 means that the key must not exist.
-    The default `project` is the event's in a `Turn` that a handler returns, and else the agent's.
+    The default `project` is the handled event's, or else the agent's.
     """
 
     key: str

@@ -319,7 +319,8 @@ class Worker:
     @contextmanager
     def _enter_handler(self, delivery: WorkerDelivery) -> Iterator[None]:
         """Tell the clients that are used in the block which event is being handled."""
-        context = HandlerContext(delivery.event.event_id, partial(self._waiting, delivery))
+        event, waiting = delivery.event, partial(self._waiting, delivery)
+        context = HandlerContext(event.event_id, waiting, event.project, self._client.agent_id)
         token = current_handler.set(context)
         with self._state.changed:
             self._waits[delivery] = 0

@@ -7,7 +7,7 @@ import time
 from dataclasses import asdict, dataclass
 from functools import partial
 
-from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
+from restante_agent._internal.handler_context import EVENT_ID_VARIABLE, PROJECT_VARIABLE
 from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
 from restante_agent.errors import RestanteError
@@ -134,7 +134,8 @@ class HarnessHandler:
         conversation_id: str | None,
     ) -> Run:
         """Run one process until it has ended. The outcome has either an answer or an error."""
-        run, variables = Run(), {EVENT_ID_VARIABLE: delivery.event.event_id}
+        run, event = Run(), delivery.event
+        variables = {EVENT_ID_VARIABLE: event.event_id, PROJECT_VARIABLE: event.project}
         process = self.harness.start(run, message, conversation_id, variables)
         is_in_time = False
         try:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
-from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
+from restante_agent._internal.handler_context import EVENT_ID_VARIABLE, PROJECT_VARIABLE
 from restante_agent._internal.logs import log
 from restante_agent.errors import ConfigurationError
 from restante_agent.runner.harnesses import mcp_launcher
@@ -181,7 +181,7 @@ class McpConfig:
                 variable = hide(json.dumps(server))
                 servers[name] = {
                     **_build_launcher(variable),
-                    "env_vars": [variable, EVENT_ID_VARIABLE],
+                    "env_vars": [variable, EVENT_ID_VARIABLE, PROJECT_VARIABLE],
                 }
             elif server["type"] == "sse":
                 raise self._build_error(name, "has the `type` sse, which Codex lacks. Use http.")

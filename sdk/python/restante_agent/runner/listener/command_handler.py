@@ -7,7 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from restante_agent import _json
-from restante_agent._internal.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
+from restante_agent._internal.handler_context import (
+    EVENT_ID_VARIABLE,
+    PROJECT_VARIABLE,
+    WAIT_SOCKET_VARIABLE,
+)
 from restante_agent.errors import ConfigurationError
 from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.runner.listener.processes import check_command
@@ -91,7 +95,7 @@ def _event_variables(delivery: WorkerDelivery, wait_socket: str | None) -> dict[
         EVENT_ID_VARIABLE: event.event_id,
         WAIT_SOCKET_VARIABLE: wait_socket,
         "RESTANTE_EVENT_TYPE": encode_word(event.type),
-        "RESTANTE_PROJECT": event.project,
+        PROJECT_VARIABLE: event.project,
         "RESTANTE_SEQUENCE_NUMBER": event.sequence_number,
         "RESTANTE_CLAIM_GENERATION": event.claim_generation,
         "RESTANTE_FENCE": event.fence,
