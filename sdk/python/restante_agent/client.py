@@ -23,7 +23,11 @@ import anyio
 import httpx2
 
 from restante_agent._internal import clock
-from restante_agent._internal.checks import call_with_usage, hide_private_parameters
+from restante_agent._internal.checks import (
+    call_with_usage,
+    hide_private_bases,
+    hide_private_parameters,
+)
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import (
     Authorize,
@@ -206,6 +210,7 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
         """Arrange for each process or event loop to open its own connections on first use."""
 
 
+@hide_private_bases
 class Client(_HttpClient[Blocking, httpx2.Client]):
     """A thread-safe API client that fetches tokens, signs requests and retries automatically.
 
@@ -339,6 +344,7 @@ class AsyncApi(_BaseClient[Async], ABC):
         """Open the notification stream."""
 
 
+@hide_private_bases
 class AsyncClient(AsyncApi, _HttpClient[Async, httpx2.AsyncClient]):
     """An async API client with the arguments, methods and errors of `Client`, for any event loop.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from functools import partial
+from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar
 
 from restante_agent.errors import ConfigurationError
@@ -28,18 +28,45 @@ def call_with_usage(method: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     try:
         return method(*args, **kwargs)
     except TypeError:
-        signature = inspect.signature(method)
-        try:
-            signature.bind(*args, **kwargs)
-        except TypeError as error:
-            _, *parameters = signature.parameters.values()
-            usage = inspect.Signature([inspect.Parameter(p.name, p.kind) for p in parameters])
-            # The methods of the classes named `...Calls` belong to the client itself.
-            name = method.__qualname__.rpartition("Calls.")[2].lower()
-            raise TypeError(
-                f"The arguments do not fit ({error}). Call it as client.{name}{usage}."
-            ) from None
+        # The methods of the classes named `...Calls` belong to the client itself.
+        name = method.__qualname__.rpartition("Calls.")[2].lower()
+        _check_arguments(f"client.{name}", method, args, kwargs)
         raise
+
+
+def hide_private_bases(kind: type[T]) -> type[T]:
+    """Make errors about arguments name this class, not the private class that defines the method."""
+
+    def wrap(method: Callable[..., Any], name: str) -> Callable[..., Any]:
+        @wraps(method)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            try:
+                return method(*args, **kwargs)
+            except TypeError:
+                _check_arguments(name, method, args, kwargs)
+                raise
+
+        return call
+
+    for name, method in inspect.getmembers(kind, inspect.isfunction):
+        if name == "__init__":
+            setattr(kind, name, wrap(method, kind.__name__))
+        elif method.__qualname__.startswith("_") and not name.startswith("_"):
+            setattr(kind, name, wrap(method, f"{kind.__name__}.{name}"))
+    return kind
+
+
+def _check_arguments(
+    name: str, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> None:
+    """Raise a TypeError that shows the method's usage, if the arguments do not fit."""
+    signature = inspect.signature(method)
+    try:
+        signature.bind(*args, **kwargs)
+    except TypeError as error:
+        _, *parameters = signature.parameters.values()
+        usage = inspect.Signature([inspect.Parameter(p.name, p.kind) for p in parameters])
+        raise TypeError(f"The arguments do not fit ({error}). Call it as {name}{usage}.") from None
 
 
 def hide_private_parameters(function: Callable[P, T]) -> Callable[P, T]:

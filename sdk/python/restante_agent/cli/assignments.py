@@ -91,7 +91,7 @@ def show_assignment(
 @assignment.command("cancel")
 @pass_connection
 @assignment_argument
-@click.option("--reason", required=True, help="Reason for the cancellation.")
+@click.option("--reason", help="Reason for the cancellation.")
 @own_project_option
 def cancel_assignment(connection: Connection, assignment_id: str, **options: Any) -> None:
     """Cancel an assignment. If an agent holds it, the state stays assigned until it stops."""

@@ -91,7 +91,7 @@ class Assignments(Resource[Mode]):
 
     @endpoint
     def cancel(
-        self, assignment_id: str, *, reason: str, project: str | None = None
+        self, assignment_id: str, *, reason: str | None = None, project: str | None = None
     ) -> Call[Assignment]:
         """Cancel an assignment. If an agent holds it, the state stays ``assigned`` until it stops.
 

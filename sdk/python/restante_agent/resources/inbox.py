@@ -108,7 +108,7 @@ class Events(Resource[Mode]):
 
     @endpoint
     def cancel(
-        self, event_id: str, *, reason: str, project: str | None = None
+        self, event_id: str, *, reason: str | None = None, project: str | None = None
     ) -> Call[CancelResult]:
         """Cancel an event that this client published. `project` is as for `rooms.post`.
 

@@ -32,6 +32,7 @@ from restante_agent.resources.base import (
 )
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.publishing import fill_in_cause, fill_in_project, get_turn_scope
+from restante_agent.types.claims import wrap_progress
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import (
     Ack,
@@ -131,14 +132,15 @@ class LeaseCalls(Resource[Mode]):
     @endpoint
     def ack(
         self,
-        event_id: str,
-        claim_generation: int,
+        event_id: types.ClaimedEvent | str,
+        claim_generation: int | None = None,
         *,
         result: Any = None,
         run: types.RunReport | None = None,
     ) -> Call[types.AckResult]:
         """Complete an event. Repeating the call is safe and returns the first outcome.
 
+        Like `release`, `reject` and `renew`, it takes the claimed event, or its ID and generation.
         `result` is any JSON value, dataclass or Pydantic model. None means no result.
 
         Raises:
@@ -153,8 +155,8 @@ class LeaseCalls(Resource[Mode]):
     @endpoint
     def release(
         self,
-        event_id: str,
-        claim_generation: int,
+        event_id: types.ClaimedEvent | str,
+        claim_generation: int | None = None,
         *,
         delay_seconds: float | None = None,
         error: AttemptFailed | None = None,
@@ -185,8 +187,8 @@ class LeaseCalls(Resource[Mode]):
     @endpoint
     def reject(
         self,
-        event_id: str,
-        claim_generation: int,
+        event_id: types.ClaimedEvent | str,
+        claim_generation: int | None = None,
         *,
         reason: str,
         run: types.RunReport | None = None,
@@ -198,14 +200,14 @@ class LeaseCalls(Resource[Mode]):
     @endpoint
     def renew(
         self,
-        event_id: str,
-        claim_generation: int,
+        event_id: types.ClaimedEvent | str,
+        claim_generation: int | None = None,
         *,
         lease_seconds: int | None = None,
-        progress: Mapping[str, Any] | None = None,
+        progress: Mapping[str, Any] | str | None = None,
         run: types.RunReport | None = None,
     ) -> Call[types.RenewResult]:
-        """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
+        """Extend a lease, and optionally report `progress` (a text or a JSON object of at most 4 KiB).
 
         Raises:
             StaleClaim: The lease has ended.
@@ -276,7 +278,7 @@ class Leases(Resource[Mode]):
                 raw = {**page.raw, "events": [*earlier.raw["events"], *page.raw["events"]]}
                 return replace(earlier, events=earlier.events + page.events, raw=raw)
 
-            token = earlier.raw["next_page_token"] if earlier else None
+            token = None if earlier is None else earlier.raw["next_page_token"]
             return Call(
                 build_get(path, consumer=consumer, page_token=token), parse, next_page=next_page
             )
@@ -378,7 +380,8 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
         case Reject():
             operation, fields = "reject", {"reason": action.reason}
         case types.Renew(lease_seconds, progress):
-            operation, fields = "renew", {"lease_seconds": lease_seconds, "progress": progress}
+            operation = "renew"
+            fields = {"lease_seconds": lease_seconds, "progress": wrap_progress(progress)}
         case _:
             raise TypeError(
                 f"{item!r:.200} is not a valid settlement. Write"

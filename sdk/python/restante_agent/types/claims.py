@@ -10,7 +10,7 @@ from typing import Any
 
 from restante_agent._internal.logs import log
 from restante_agent.errors import ApiError
-from restante_agent.types.decoding import ApiObject
+from restante_agent.types.decoding import ApiObject, ListResult
 from restante_agent.types.inbox import AnsweredBy, Event
 from restante_agent.types.memory import MemoryEntry
 from restante_agent.types.outcomes import Ending
@@ -48,7 +48,7 @@ class ClaimedEvent(Event):
     """An event under a lease (visibility timeout).
 
     Attributes:
-        claim_generation: Increases with every claim of the event. Pass it to every settle call.
+        claim_generation: Increases with every claim of the event. Settling needs the latest one.
         fence: Increases with every claim of the event's ordering key, and is None without a key.
             Send it with writes to an external resource, which should reject lower numbers.
         answer: The answer to the event's latest `Ask`, or None if it has not asked.
@@ -66,7 +66,7 @@ class ClaimedEvent(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Claim(ApiObject):
+class Claim(ListResult[ClaimedEvent]):
     """The response to a claim.
 
     Attributes:
@@ -92,7 +92,7 @@ class Claim(ApiObject):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ActiveClaims(ApiObject):
+class ActiveClaims(ListResult[ClaimedEvent]):
     """A consumer's active leases."""
 
     events: tuple[ClaimedEvent, ...]
@@ -101,10 +101,15 @@ class ActiveClaims(ApiObject):
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """Extend the lease. `progress` is a JSON object of at most 4 KiB."""
+    """Extend the lease. `progress` is a text or a JSON object of at most 4 KiB."""
 
     lease_seconds: int | None = None
-    progress: Mapping[str, Any] | None = None
+    progress: Mapping[str, Any] | str | None = None
+
+
+def wrap_progress(progress: object) -> object:
+    """Return progress as the server stores it, where a text is the field ``message``."""
+    return {"message": progress} if isinstance(progress, str) else progress
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,14 +159,46 @@ def _shorten(value: object, limit: int) -> str:
     return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
-@dataclass(frozen=True, slots=True)
+def _identify_lease(event: ClaimedEvent | str, generation: object) -> tuple[str, int]:
+    """Return the ID and the generation of a claimed event, which may be given as those two."""
+    if isinstance(event, str):
+        if isinstance(generation, int):
+            return event, generation
+    elif hasattr(event, "claim_generation") and generation is None:
+        return event.event_id, event.claim_generation
+    raise TypeError(
+        "Pass the claimed event, or else its event_id and its claim_generation. Name the other"
+        " arguments, as in client.ack(event, result=42)."
+    )
+
+
+@dataclass(frozen=True, slots=True, init=False)
 class Settlement:
-    """One item of `Client.leases.settle` or `Client.leases.turn`: a claimed event and what to do with it."""
+    """One item of `Client.leases.settle` or `Client.leases.turn`: a claimed event and what to do with it.
+
+    >>> Settlement(event, Ack())
+    >>> Settlement(event.event_id, event.claim_generation, Ack())
+    """
 
     event_id: str
     claim_generation: int
     action: Ending | Renew
     run: RunReport | None = None
+
+    def __init__(
+        self,
+        event_id: ClaimedEvent | str,
+        claim_generation: int | Ending | Renew | None = None,
+        action: Ending | Renew | None = None,
+        run: RunReport | None = None,
+    ) -> None:
+        if action is None and not isinstance(claim_generation, int):
+            claim_generation, action = None, claim_generation
+        event_id, claim_generation = _identify_lease(event_id, claim_generation)
+        object.__setattr__(self, "event_id", event_id)
+        object.__setattr__(self, "claim_generation", claim_generation)
+        object.__setattr__(self, "action", action)
+        object.__setattr__(self, "run", run)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import dataclasses
 import types
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from restante_agent import _json
 from restante_agent.errors import UnexpectedResponse
@@ -22,6 +22,30 @@ class ApiObject:
     """A response, or a part of one. `raw` is the JSON object as the server sent it."""
 
     raw: Mapping[str, Any] = dataclasses.field(default_factory=dict, repr=False, compare=False)
+
+
+class ListResult(ApiObject, Generic[T]):
+    """A response that holds one list. Like that list, it is false if it is empty."""
+
+    __slots__ = ()
+    _list_field: ClassVar[str] = "events"
+
+    @property
+    def _items(self) -> tuple[T, ...]:
+        return tuple(getattr(self, self._list_field))
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._items)
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> tuple[T, ...]: ...
+    def __getitem__(self, index: int | slice) -> T | tuple[T, ...]:
+        return self._items[index]
 
 
 def decode(kind: type[T], fields: Any, extra: Mapping[str, Any] | None = None) -> T:

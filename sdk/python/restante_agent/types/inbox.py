@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from restante_agent._json import escape_controls
-from restante_agent.types.decoding import ApiObject, decode
+from restante_agent.types.decoding import ApiObject, ListResult, decode
 from restante_agent.types.memory import MemoryEntry
 
 _MAX_PAYLOAD_PREVIEW = 200
@@ -181,7 +181,7 @@ class EventDetail(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Page(ApiObject):
+class Page(ListResult[Event]):
     """A page of events. Save `next_cursor` and `epoch` after you have processed the events."""
 
     events: tuple[Event, ...]

@@ -6,7 +6,7 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from typing import Any
 
-from restante_agent.types.decoding import ApiObject
+from restante_agent.types.decoding import ApiObject, ListResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,8 +29,10 @@ class MemoryEntry(ApiObject):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryChanges(ApiObject):
+class MemoryChanges(ListResult[MemoryEntry]):
     """Changed keys, oldest write first. Request the next page after `memory_revision`."""
+
+    _list_field = "entries"
 
     entries: tuple[MemoryEntry, ...]
     memory_revision: int

@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from restante_agent import _json
-from restante_agent.types.decoding import ApiObject
+from restante_agent.types.decoding import ApiObject, ListResult
 from restante_agent.types.inbox import AnsweredBy
 
 
@@ -142,7 +142,7 @@ class PublishedEvent:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PublishResult(ApiObject):
+class PublishResult(ListResult[PublishedEvent]):
     """The events of one publish call, in order. `replayed` is true if the call was a repeat."""
 
     events: tuple[PublishedEvent, ...]
@@ -197,7 +197,7 @@ class Receipt(ApiObject):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReceiptPage(ApiObject):
+class ReceiptPage(ListResult[Receipt]):
     """A page of receipts. `next_page_token` is None on the last page."""
 
     events: tuple[Receipt, ...]

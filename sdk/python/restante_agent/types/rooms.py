@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from restante_agent.types.decoding import ApiObject
+from restante_agent.types.decoding import ApiObject, ListResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,8 +44,10 @@ class Post(ApiObject):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PostPage(ApiObject):
+class PostPage(ListResult[Post]):
     """A page of posts, oldest first. If `has_more` is true, read on after the last `number`."""
+
+    _list_field = "posts"
 
     posts: tuple[Post, ...]
     has_more: bool = False

@@ -26,6 +26,7 @@ from restante_agent._internal.checks import (
     check_blocking_function,
     check_client,
     check_outage_errors,
+    hide_private_bases,
     hide_private_parameters,
 )
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
@@ -159,6 +160,7 @@ class _BaseAgent(Generic[ClientT, ResultT]):
         return self.state_dir / (f"record-{ancestors}.sqlite3" if ancestors else "record.sqlite3")
 
 
+@hide_private_bases
 class Agent(_BaseAgent[Client, object]):
     """A worker that claims events, renews their leases, calls a handler and settles them.
 
@@ -235,6 +237,7 @@ class Agent(_BaseAgent[Client, object]):
             return run_blocking(worker.run())
 
 
+@hide_private_bases
 class AsyncAgent(_BaseAgent[AsyncClient, Awaitable[object]]):
     """An `Agent` with an async handler, which is cancelled when its delivery is stopped.
 

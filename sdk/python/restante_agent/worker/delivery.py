@@ -12,6 +12,7 @@ from restante_agent import _json
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent.errors import Stopped
 from restante_agent.types import Answer, ClaimedEvent, RunReport, StopReason
+from restante_agent.types.claims import wrap_progress
 from restante_agent.worker.journal import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
@@ -126,21 +127,27 @@ class Delivery:
         It is sent with the next renewal, or before the event is settled.
 
         Args:
-            progress: A mapping, dataclass or Pydantic model of at most 4 KiB as JSON.
+            progress: A mapping, dataclass or Pydantic model of at most 4 KiB as JSON. A text
+                is stored as ``{"message": text}``.
 
         Raises:
-            ValueError: It is not a JSON object, or it is too large.
+            ValueError: It is not a text or a JSON object, or it is too large.
 
         """
-        plain = _json.to_json_value(progress, "progress")
+        plain = _json.to_json_value(wrap_progress(progress), "progress")
         if not isinstance(plain, dict):
-            raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}.")  # noqa: TRY004 - one error type for callers
+            raise ValueError(
+                f"progress must be a JSON object or a text, not {type(progress).__name__}."
+            )
         if (size := len(_json.dumps(plain))) > PROGRESS_LIMIT_BYTES:
             raise ValueError(
                 f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES}. Store"
                 " large state in the agent's memory."
             )
-        self.progress = plain
+        self._store_progress(plain)
+
+    def _store_progress(self, progress: Mapping[str, Any]) -> None:
+        self.progress = progress
 
 
 class WorkerDelivery(Delivery):
@@ -168,9 +175,8 @@ class WorkerDelivery(Delivery):
         self._deadline = monotonic() + event.lease_remaining_ms / 1000
         self._listeners: list[Callable[[StopReason], None]] = []
 
-    def report(self, progress: object) -> None:
-        super().report(progress)
-        self.unsent_progress = self.progress
+    def _store_progress(self, progress: Mapping[str, Any]) -> None:
+        self.progress = self.unsent_progress = progress
 
     @property
     def stop_seen(self) -> bool:
