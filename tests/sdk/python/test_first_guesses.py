@@ -92,7 +92,7 @@ def test_dict_works_wherever_a_publication_does(client: Client) -> None:
         (lambda client: client.publish(AGENT, **EVENT), "only one"),
         (lambda client: client.publish([EVENT]), "publish_many"),
         (lambda client: client.publish(PAYLOAD, to=AGENT), r"as client.publish\(to, payload"),
-        (lambda client: client.ack("evt_1"), r"as client.ack\(event_id, claim_generation, \*"),
+        (lambda client: client.ack(), r"as client.ack\(event_id, claim_generation, \*"),
         (lambda client: client.memory.put("p", "k", 1), r"as client.memory.put\(key, value"),
         (lambda client: client.ask(AGENT, PAYLOAD, 5), r"as client.ask\(to, payload, \*"),
         (lambda client: client.receipts.get(PUBLISHED), "its event_id"),

@@ -136,9 +136,8 @@ class Delivery:
         """
         plain = _json.to_json_value(wrap_progress(progress), "progress")
         if not isinstance(plain, dict):
-            raise ValueError(
-                f"progress must be a JSON object or a text, not {type(progress).__name__}."
-            )
+            message = f"progress must be a JSON object or a text, not {type(progress).__name__}."
+            raise ValueError(message)  # noqa: TRY004 - one error type for callers
         if (size := len(_json.dumps(plain))) > PROGRESS_LIMIT_BYTES:
             raise ValueError(
                 f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES}. Store"

@@ -57,14 +57,16 @@ def count_in_node(account: Account, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("language", ["python", "node"])
-def test_calls_use_the_default_project_and_a_turn_uses_its_events(
+def test_calls_use_the_default_project_and_a_handler_uses_its_events(
     server: SdkServer, tmp_path: Path, language: str
 ) -> None:
     account = server.named_agent(language, *ACTIONS, project="*")
     (count_in_python if language == "python" else count_in_node)(account, tmp_path)
     with account.client() as client:
         stored = {(e.project, e.key): e.value for e in client.memory.list().entries}
-        assert stored == {(PROJECT, "count"): 2, (PROJECT, "seen"): 1, ("another", "seen"): 1}
+        assert stored == {
+            (project, key): 1 for project in (PROJECT, "another") for key in ("count", "seen")
+        }
         assert [(s.project, s.paused) for s in client.schedules.list()] == [(PROJECT, True)]
 
 

@@ -342,7 +342,7 @@ def test_progress_reaches_the_receipt_and_the_next_attempt(
     def handle(delivery: sdk.Delivery) -> Any:
         if delivery.progress is not None:
             return [delivery.progress, client.receipts.get(event_id).progress]
-        for bad, message in (({"a": "x" * 4096}, "4104 bytes"), ("half", "JSON object")):
+        for bad, message in (({"a": "x" * 4096}, "4104 bytes"), (0.5, "JSON object")):
             with pytest.raises(ValueError, match=message):
                 delivery.report(bad)
         delivery.report({"step": 3})
