@@ -184,6 +184,9 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
                     raise ConfigurationError("A saved login has its own scopes. Omit scope.")
                 base_url, ca_file = login.base_url, ca_file or login.ca_file
                 credentials = LoginCredentials(login, _monotonic, _wall)
+        elif not client_secret:
+            missing = _build_missing_error("client_secret", "RESTANTE_CLIENT_SECRET")
+            credentials = MissingCredentials(missing)
         else:
             base_url = _require(base_url, "base_url", "RESTANTE_URL")
             client_id = _require(client_id, "client_id", "RESTANTE_CLIENT_ID")
@@ -222,7 +225,7 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
     belong to resources, as in ``client.schedules.create`` and ``client.memory.put``.
 
     Every call raises a subclass of `RestanteError` if it still fails after its retries. A forked or
-    unpickled client opens its own connections.
+    unpickled client opens its own connections. Closing a client is optional.
 
     Args:
         base_url: The server's origin. It must use https, except on loopback. The default is
@@ -469,12 +472,16 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("The coroutine suspended, so it needs an event loop.")
 
 
+def _build_missing_error(name: str, variable: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"{name} is missing or empty. Pass it, or set {variable}. For the demo server, run"
+        " `source instance/demo-agent.env`."
+    )
+
+
 def _require(value: str | None, name: str, variable: str) -> str:
     if not value:
-        raise ConfigurationError(
-            f"{name} is missing or empty. Pass it, or set {variable}. For the demo server, run"
-            " `source instance/demo-agent.env`."
-        )
+        raise _build_missing_error(name, variable)
     if name != "base_url" and not (value.isascii() and value.isprintable()):
         raise ConfigurationError(
             f"{name} ({variable}) contains a line break or another invalid character. Copy it again."

@@ -61,7 +61,7 @@ RECEIVERS = {
 class CallbackServer(SdkServer):
     """A server that trusts one local port, on which one receiver runs at a time."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, require_signatures: bool = False) -> None:
         self._port, authority = free_port(), trustme.CA()
         ca_file, pem_file = str(folder / "ca.pem"), str(folder / "receiver.pem")
         authority.cert_pem.write_to_path(ca_file)
@@ -75,7 +75,9 @@ class CallbackServer(SdkServer):
             "RESTANTE_EGRESS_ALLOW": f"localhost:{self._port}",
             "RESTANTE_EGRESS_CA_FILE": ca_file,
         }
-        super().__init__(LiveServer.in_folder(folder, settings=settings))
+        super().__init__(
+            LiveServer.in_folder(folder, settings=settings), require_signatures=require_signatures
+        )
 
     def read_trace(self, event_id: str) -> str:
         """Return an event's stack trace, which only the console shows."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import gc
+import logging
 import multiprocessing
 import os
 import signal
@@ -14,8 +16,10 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from multiprocessing.process import BaseProcess
-from threading import Event
+from threading import Event, Thread, active_count, main_thread
 from typing import Any
+
+import psutil
 
 from restante_agent import (
     Agent,
@@ -31,6 +35,7 @@ from restante_agent._internal.state_directory import consumer_name, state_root
 from restante_agent.auth.store import find_login
 
 FORK = multiprocessing.get_context("fork")
+UNCLOSED: list[Client] = []
 
 
 def fork(target: Callable[[], object]) -> BaseProcess:
@@ -206,7 +211,53 @@ def async_agent_is_stopped_from_another_thread() -> None:
         assert run.result().acked == 1
 
 
+def count_resources() -> int:
+    return psutil.Process().num_fds() + active_count()
+
+
+def unclosed_clients_leave_nothing_behind() -> None:
+    gc.disable()  # A large application can go for a long time without a full collection.
+    UNCLOSED.append(connect_and_publish())
+    before = count_resources()
+    for _ in range(1000):
+        Client().inbox.stats()
+    assert count_resources() <= before
+    gc.collect()
+
+
+def unclosed_async_clients_leave_nothing_behind() -> None:
+    async def call(times: int) -> int:
+        for _ in range(times):
+            await AsyncClient().inbox.stats()
+        return count_resources()
+
+    gc.disable()
+    counts = [asyncio.run(call(times)) for times in [1, 1000] + [1] * 20]
+    assert max(counts) <= counts[0] + 2, counts  # A loop's helper threads take a moment to end.
+    gc.collect()
+
+
+def worker_in_a_pool_stops_with_the_main_thread() -> None:
+    logging.disable()
+    handled = Event()
+    ThreadPoolExecutor().submit(Agent(connect_and_publish(), lambda _: handled.set()).run)
+    assert handled.wait(20)
+
+
+def finite_run_outlives_the_main_thread() -> None:
+    def run() -> None:
+        main_thread().join()
+        assert agent.run(until_empty=True).acked == 1
+
+    agent = Agent(connect_and_publish(), lambda _: None)
+    Thread(target=run).start()
+
+
 PROGRAMS = [
+    unclosed_clients_leave_nothing_behind,
+    unclosed_async_clients_leave_nothing_behind,
+    worker_in_a_pool_stops_with_the_main_thread,
+    finite_run_outlives_the_main_thread,
     forked_children_get_their_own_responses,
     fork_during_a_token_refresh_blocks_nobody,
     child_of_a_killed_worker_does_not_keep_its_name,

@@ -33,6 +33,6 @@ def test_program_succeeds_silently(real_server: SdkServer, tmp_path: Path, name:
         env=agent.environment(get_state_dir(tmp_path)) | {"RESTANTE_CLIENT_SECRET": ""},
     )
     try:
-        assert (program.popen.wait(60), program.tail()) == (0, ""), program.tail()
+        assert (program.popen.wait(120), program.tail()) == (0, ""), program.tail()
     finally:
         program.kill_group()

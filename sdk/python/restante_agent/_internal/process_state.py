@@ -11,6 +11,7 @@ import os
 import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from random import SystemRandom
 from typing import Any, Generic, TypeVar
 
@@ -62,38 +63,71 @@ class ProcessLocal(Generic[T]):
 
 
 class LoopLocal(Generic[T]):
-    """A value that each event loop creates on first use, and closes when the loop shuts down."""
+    """A value that each event loop creates on first use, and closes when the loop shuts down.
+
+    If this object is dropped earlier, the loop closes the value at its next use of any `LoopLocal`.
+    The garbage collector cannot do that, because closing must be awaited.
+    """
 
     def __init__(self, create: Callable[[], T], close: Callable[[T], Awaitable[None]]) -> None:
         self._create, self._close = create, close
-        self._entries = ProcessLocal[dict[Any, tuple[T, AsyncIterator[None]]]](dict)
 
     async def get(self) -> T:
         """Return the running event loop's value."""
-        entries, loop = self._entries.get(), anyio.lowlevel.current_token().native_token
-        if loop not in entries:
-            for other in list(entries):  # An asyncio loop can be closed without a shutdown.
-                if hasattr(other, "is_closed") and other.is_closed():
-                    entries.pop(other, None)
-            closer = _call_at_shutdown(weakref.WeakMethod(self._discard), loop)
-            entries[loop] = self._create(), closer
-            await anext(closer)
-        return entries[loop][0]
+        loop, loops = anyio.lowlevel.current_token().native_token, _loops.get()
+        with _loops_lock:
+            if is_new := loop not in loops:
+                for other in [other for other, values in loops.items() if values.is_abandoned]:
+                    del loops[other]
+                loops[loop] = _LoopValues(loop)
+            values = loops[loop]
+        if is_new:
+            await anext(values.shutdown_hook)
+        if self not in values.by_owner:
+            created = self._create()
+            values.add(self, created, partial(self._close, created))
+        await values.close_unused()
+        value: T = values.by_owner[self]
+        return value
 
-    async def _discard(self, loop: object) -> None:
-        if entry := self._entries.get().pop(loop, None):
-            await self._close(entry[0])
 
+class _LoopValues:
+    """The values that all `LoopLocal` objects have in one event loop."""
 
-async def _call_at_shutdown(
-    method: weakref.WeakMethod[Callable[[object], Awaitable[None]]], loop: object
-) -> AsyncIterator[None]:
-    """Call a method when the loop closes its async generators. Loops have no other such hook."""
-    try:
-        yield
-    finally:
-        if call := method():
-            await call(loop)
+    def __init__(self, loop: Any) -> None:
+        self._loop = loop
+        self.by_owner = weakref.WeakKeyDictionary[object, Any]()
+        self._closers: dict[weakref.ref[object], Callable[[], Awaitable[None]]] = {}
+        self._unused: list[weakref.ref[object]] = []
+        self.shutdown_hook = self._close_at_shutdown()
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether this is an asyncio loop that was closed or left behind without a shutdown."""
+        if not hasattr(self._loop, "is_closed"):
+            return False
+        return self._loop.is_closed() or not (self._loop.is_running() or self.by_owner)
+
+    def add(self, owner: object, value: object, close: Callable[[], Awaitable[None]]) -> None:
+        self.by_owner[owner] = value
+        self._closers[weakref.ref(owner, self._unused.append)] = close
+
+    async def close_unused(self) -> None:
+        while self._unused:
+            if close := self._closers.pop(self._unused.pop(), None):
+                with anyio.CancelScope(shield=True):
+                    await close()
+
+    async def _close_at_shutdown(self) -> AsyncIterator[None]:
+        """Close all values when the loop closes its async generators. It has no other such hook."""
+        try:
+            yield
+        finally:
+            with _loops_lock:
+                if _loops.get().get(self._loop) is self:
+                    del _loops.get()[self._loop]
+            self._unused.extend(self._closers)
+            await self.close_unused()
 
 
 class ProcessLock:
@@ -110,6 +144,10 @@ class ProcessLock:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return ProcessLock, ()
+
+
+_loops = ProcessLocal[dict[object, _LoopValues]](dict)
+_loops_lock = ProcessLock()
 
 
 class Jitter(SystemRandom):

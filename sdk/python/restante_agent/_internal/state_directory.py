@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import platformdirs
 
 from restante_agent._internal.files import FileLock
+from restante_agent._internal.logs import log
 from restante_agent.errors import ConfigurationError
 
 MAX_CONSUMERS = 256
@@ -28,24 +30,58 @@ def state_directory(base_url: str, agent_id: str, base: Path | None = None) -> P
 
 def state_root(base: Path | None = None) -> Path:
     """Return `base`. The default is RESTANTE_STATE_DIR, or else the user's state directory."""
-    if base is not None:
-        return base
-    return Path(
-        os.environ.get("RESTANTE_STATE_DIR") or platformdirs.user_state_dir("restante-agent")
-    )
+    try:
+        return _find_named_root(base) or Path(platformdirs.user_state_dir("restante-agent"))
+    except RuntimeError as error:
+        raise ConfigurationError(
+            "The user has no home directory for state and saved logins. Set RESTANTE_STATE_DIR to a"
+            " writable directory."
+        ) from error
+
+
+def _find_named_root(base: Path | None) -> Path | None:
+    named = base or os.environ.get("RESTANTE_STATE_DIR")
+    return Path(named) if named else None
+
+
+def find_worker_directory(base_url: str, agent_id: str, base: Path | None) -> Path | None:
+    """Return a writable `state_directory`. If the default one is unusable, warn and return None.
+
+    Raises:
+        ConfigurationError: The directory that the user has named cannot be written.
+
+    """
+    try:
+        directory = state_directory(base_url, agent_id, base)
+        with check_state_directory(directory):
+            directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            tempfile.TemporaryFile(dir=directory).close()
+    except ConfigurationError as error:
+        if _find_named_root(base):
+            raise
+        log.warning(
+            "The worker keeps its state in memory, so a crash can repeat a completed event. %s",
+            error,
+        )
+        return None
+    return directory
 
 
 @contextmanager
-def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str]:
+def consumer_name(directory: Path | None, requested: str | None = None) -> Iterator[str]:
     """Reserve a consumer name for this process while the block runs.
 
     The default name consists of the directory's ID and the first free slot. A restarted
-    worker therefore gets the same name and can find the leases of its predecessor.
+    worker therefore gets the same name and can find the leases of its predecessor. Without a
+    directory, the default name is random.
 
     Raises:
         ConfigurationError: The directory cannot be written, the name is in use, or no slot is free.
 
     """
+    if directory is None:
+        yield requested or secrets.token_hex(8)
+        return
     with check_state_directory(directory):
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         name, lock = _reserve_name(directory, requested)

@@ -21,7 +21,7 @@ class Request(NamedTuple):
     method: str
     url: str
     headers: Mapping[str, str]
-    body: bytes
+    body: bytes | str
 
 
 def replace_origin(url: str, origin: str) -> str:
@@ -38,7 +38,7 @@ def respond_to_flask(request: Any, respond: Callable[..., Response]) -> Response
         query = request.query_string.decode("latin-1")
         target = quote(request.path) + (f"?{query}" if query else "")
     url = replace_origin(target, request.host_url)
-    return respond(request.method, url, dict(request.headers), request.get_data(cache=False))
+    return respond(request.method, url, dict(request.headers), request.get_data())
 
 
 class AsgiApplication:

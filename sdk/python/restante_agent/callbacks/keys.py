@@ -30,7 +30,7 @@ def make_key_fetcher(
     `proxy` and `ca_file` work as in `Client`. The function raises a `RestanteError` when it gets no keys.
 
     Raises:
-        ConfigurationError: The URL, the proxy or a CA file is invalid.
+        ConfigurationError: The URL or the proxy is invalid.
 
     """
     base_url = validate_base_url(server_url)

@@ -35,7 +35,7 @@ from restante_agent.callbacks.responses import (
 from restante_agent.callbacks.runtimes import AsyncRuntime, BlockingRuntime, Runtime
 from restante_agent.callbacks.verifier import ChallengeResponse, VerificationError, Verifier
 from restante_agent.client import AsyncClient, Client, run_blocking
-from restante_agent.errors import Stopped
+from restante_agent.errors import ConfigurationError, Stopped
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.types import ClaimedEvent, StopReason
 from restante_agent.types.decoding import decode
@@ -68,6 +68,7 @@ class Receiver:
         handler: A handler for `Agent` or `AsyncAgent`. It can run for several events at once. Its
             delivery is stopped at the callback's timeout, which cancels an async handler.
         secrets: The callback's secrets, newest first. The default is RESTANTE_CALLBACK_SECRET.
+            While there is none, each request gets 503 and the log says why.
         client: The client that sends `Ask` and `Turn`. Other outcomes need no credentials. The
             default is ``Client()``, which is created on first use.
         jwks: The server's key set or `make_key_fetcher`, to also verify the server's signature.
@@ -79,7 +80,7 @@ class Receiver:
         asgi: The receiver as an ASGI application. It runs a blocking handler in a thread.
 
     Raises:
-        ConfigurationError: There is no secret, or an argument is of the wrong kind.
+        ConfigurationError: A secret is malformed, or an argument is of the wrong kind.
 
     """
 
@@ -109,7 +110,9 @@ class Receiver:
         """Handle Flask's `request`, and return the view's response."""
         return respond_to_flask(request, self.respond)
 
-    def respond(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Response:
+    def respond(
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes | str
+    ) -> Response:
         """Handle a request of any blocking web server, and return ``(body, status, headers)``.
 
         Args:
@@ -129,6 +132,9 @@ class Receiver:
             message = await runtime.call(self._verifier.verify, *request)
         except VerificationError as error:
             return refuse_request(401, error)
+        except ConfigurationError as error:
+            log.warning("Refused a request to the callback: %s", error)
+            return b"", 503, {OUTCOME_HEADER: "outage"}
         except Exception:  # A framework's debug page would show the error to the caller.
             log.exception("A request to the callback could not be verified")
             return b"", 503, {OUTCOME_HEADER: "outage"}

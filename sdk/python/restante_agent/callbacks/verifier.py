@@ -79,7 +79,7 @@ class Verifier:
             `make_key_fetcher`). If None, only the signature made with the secret is verified.
 
     Raises:
-        ConfigurationError: A secret is missing or malformed, or `jwks` is of the wrong kind.
+        ConfigurationError: A secret is malformed, or `jwks` is of the wrong kind.
 
     """
 
@@ -91,22 +91,21 @@ class Verifier:
         jwks: Jwks | Callable[[], Jwks] | None = None,
         _clock: Callable[[], float] = time.time,
     ) -> None:
-        if secrets is None:
-            secrets = [os.environ.get(SECRET_VARIABLE, "").strip()]
-        if not secrets or isinstance(secrets, str):
+        if secrets is not None and (not secrets or isinstance(secrets, str)):
             raise ConfigurationError(
                 "secrets must be a list of the callback's secrets, newest first."
             )
         if jwks is not None and not isinstance(jwks, Mapping):
             check_blocking_function(jwks, "jwks")
         self._clock = _clock
-        self._hmac_keys = [_decode_secret(secret) for secret in secrets]
+        self._secrets = secrets
+        self._hmac_keys = _read_keys(secrets)
         self._server_keys = None if jwks is None else KeyCache(jwks, _clock)
         self._seen: OrderedDict[bytes, float] = OrderedDict()
         self._lock = ProcessLock()
 
     def verify(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes | str
     ) -> Message | ChallengeResponse:
         """Verify a request, and return its message or the response to a challenge.
 
@@ -121,10 +120,19 @@ class Verifier:
 
         Raises:
             VerificationError: The request failed verification. Respond with 401.
-            RestanteError: The server's keys cannot be fetched. Respond with 5xx to get a retry.
+            RestanteError: The secret or the raw body is missing, or the server's keys cannot be
+                fetched. Respond with 503 to get a retry.
 
         """
         headers = {name.lower(): value.strip() for name, value in headers.items()}
+        self._hmac_keys = self._hmac_keys or _read_keys(self._secrets)
+        if not self._hmac_keys:
+            raise ConfigurationError(
+                f"The callback's secret is missing or empty. Set {SECRET_VARIABLE}, or pass"
+                f" secrets=[...]. To create a secret, run `{CREATE_SECRET}`. For the demo server,"
+                " run `source instance/demo-agent.env`."
+            )
+        body = _require_raw_body(body, headers)
         message = _parse_object(body)
         if message.get("type") == "callback_challenge" and "webhook-id" not in headers:
             return self._answer_challenge(message.get("challenge"))
@@ -218,13 +226,28 @@ def _verify_signature(
     return base
 
 
-def _decode_secret(secret: str) -> bytes:
-    if not secret or secret == "whsec_":
+def _require_raw_body(body: object, headers: Mapping[str, str]) -> bytes:
+    """Return the bytes that the server has signed. AWS Lambda provides them as text."""
+    if isinstance(body, str):
+        body = body.encode("utf-8", "surrogatepass")
+    was_consumed = not body and headers.get("content-length", "") not in ("", "0")
+    if was_consumed or not isinstance(body, bytes | bytearray):
         raise ConfigurationError(
-            f"The callback's secret is missing or empty. Set {SECRET_VARIABLE}, or pass"
-            f" secrets=[...]. To create a secret, run `{CREATE_SECRET}`. For the demo server, run"
-            " `source instance/demo-agent.env`."
+            "The request's body was already parsed or consumed, but its signature covers the raw"
+            " bytes. Read it only with request.get_data() in Flask, request.body in Django, or"
+            " await request.body() in FastAPI."
         )
+    return bytes(body)
+
+
+def _read_keys(secrets: Sequence[str] | None) -> list[bytes]:
+    """Return the keys of the secrets that are set. An empty key would let anyone sign."""
+    if secrets is None:
+        secrets = [os.environ.get(SECRET_VARIABLE, "").strip()]
+    return [key for secret in secrets if secret and (key := _decode_secret(secret))]
+
+
+def _decode_secret(secret: str) -> bytes:
     if not secret.startswith("whsec_"):
         return secret.encode()
     try:

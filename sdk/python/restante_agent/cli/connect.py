@@ -101,7 +101,8 @@ def _build_network_options(connection: Connection) -> list[str]:
             " HTTPS_PROXY in the harness's environment instead."
         )
     ca_file = connection.ca_file or os.environ.get(CA_FILE_VARIABLE)
-    find_route("", connection.proxy, ca_file)  # Report a mistake now, not inside the harness.
+    # Report a mistake now, not inside the harness.
+    find_route("", connection.proxy, ca_file).tls.get()
     return [
         *([] if connection.proxy is None else [f"--proxy={connection.proxy}"]),
         *(["--ca-file", str(Path(ca_file).expanduser().absolute())] if ca_file else []),

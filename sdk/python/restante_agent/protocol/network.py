@@ -86,7 +86,7 @@ def find_route(base_url: str, proxy: str | None = None, ca_file: Path | str | No
     Args:
         base_url: The server's origin.
         proxy: A proxy's URL, "" to connect directly, or None to use the environment's proxy.
-        ca_file: A PEM file of additional CA certificates.
+        ca_file: A PEM file of additional CA certificates. It is read for the first connection.
 
     Raises:
         ConfigurationError: An option, or a variable that applies to this server, cannot be used.
@@ -95,7 +95,6 @@ def find_route(base_url: str, proxy: str | None = None, ca_file: Path | str | No
     url = urlsplit(base_url)
     host, is_https = url.hostname or "", url.scheme == "https"
     tls = ProcessLocal(partial(_create_tls_context, ca_file, is_https=is_https))
-    tls.get()  # Report an unusable CA file now.
     is_remote = is_https and not is_loopback(host)
     source = "the proxy option"
     if proxy is None and is_remote:

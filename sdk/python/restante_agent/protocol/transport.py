@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import ssl
+import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
@@ -24,6 +25,7 @@ from restante_agent._internal.http import (
     Send,
     is_event_stream,
 )
+from restante_agent._internal.process_state import identify_process
 from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.protocol.network import CA_FILE_VARIABLE, Route, find_route
@@ -67,9 +69,16 @@ class _Pools(Generic[Http]):
     def opened(self) -> list[Http]:
         return self._current + self._replaced if self._is_own else []
 
+    def detach(self) -> list[Http]:
+        """Return the pools to close. A later request, as from an exit handler, opens a new one."""
+        if opened := self.opened:
+            self._current, self._replaced = [], []
+        return opened
+
     def replace_after_sleep(self) -> list[Http]:
         """Open new pools if the machine has slept, and return the pools to close."""
         with self._lock:
+            self._current = self._current or [self._open_pool(LIMITS)]
             has_slept, self._clock_steps = self._clock_steps != count_steps(), count_steps()
             if not (has_slept and self._is_own) or self._current[0].is_closed:
                 return []
@@ -95,6 +104,7 @@ class Transport:
         self._route, self._monotonic = route or find_route(""), monotonic
         self._pools = _Pools(partial(open_http, self._route), http)
         self.token_lock = Lock()  # Only one thread at a time fetches a token.
+        weakref.finalize(self, _close_unused_pools, self._pools, identify_process())
 
     def send(
         self, step: Send, streams: list[httpx2.Response] | None = None
@@ -138,6 +148,13 @@ class Transport:
 
     def close(self) -> None:
         for http in self._pools.opened:
+            http.close()
+
+
+def _close_unused_pools(pools: _Pools[httpx2.Client], owner: object) -> None:
+    """Close the connections of a client that is no longer referenced, or whose process exits."""
+    if identify_process() == owner:  # In a forked child, a pool's lock may be held forever.
+        for http in pools.detach():
             http.close()
 
 

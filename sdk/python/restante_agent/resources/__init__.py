@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from functools import cached_property
 from typing import Any, TypeVar
 
@@ -72,11 +73,16 @@ class Api(PublishingCalls[Mode], LeaseCalls[Mode]):
         return self._open(Schedules)
 
     def _open(self, kind: type[R]) -> R:
-        return kind(self.session, self._send)
+        # A reference cycle with this client would keep its connections open after its last use.
+        return kind(self.session, copy(self)._send)  # noqa: SLF001 - a copy of this object
 
     def __getstate__(self) -> dict[str, Any]:
         # A copy needs its own resources, because its options may differ.
-        return {name: item for name, item in vars(self).items() if not isinstance(item, Resource)}
+        return {
+            name: item
+            for name, item in vars(self).items()
+            if not isinstance(getattr(Api, name, None), cached_property)
+        }
 
 
 Calls = Api[Unsent]

@@ -31,7 +31,11 @@ from restante_agent._internal.checks import (
 )
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
 from restante_agent._internal.process_state import identify_process
-from restante_agent._internal.state_directory import consumer_name, state_directory
+from restante_agent._internal.state_directory import (
+    consumer_name,
+    find_worker_directory,
+    state_directory,
+)
 from restante_agent.auth.tokens import MissingCredentials
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
@@ -47,17 +51,28 @@ from restante_agent.worker.loop import (
     Worker,
     WorkerConfig,
 )
-from restante_agent.worker.signals import stop_on_signals
+from restante_agent.worker.signals import stop_at_exit, stop_on_signals
 from restante_agent.worker.state import AsyncCondition, WorkerState
 
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
 ResultT = TypeVar("ResultT")
 Handler = Callable[..., Any]
 
+_SHUTDOWN_SECONDS = 30.0
+"""How long an exiting process waits for a worker's last requests, beyond `drain_seconds`."""
+
 
 class _Run(NamedTuple):
     runtime: Runtime
     state: WorkerState
+    directory: Path | None
+
+    @property
+    def is_stopping(self) -> bool:
+        return self.state.stopping
+
+    def stop(self, source: str) -> None:
+        self.runtime.call_from_anywhere(partial(self.state.stop, source))
 
 
 _runs: dict[tuple[object, _BaseAgent[Any, Any]], _Run] = {}
@@ -100,7 +115,7 @@ class _BaseAgent(Generic[ClientT, ResultT]):
             outage_errors=check_outage_errors(outage_errors),
         )
         self._consumer, self._clock, self._random = consumer, _clock or SystemClock(), _random
-        self.stop_requests = 0
+        self._is_stop_requested = False
         self._state_root = state_dir
         if not isinstance(client.session.credentials, MissingCredentials):
             client.session.require_agent_id()
@@ -120,15 +135,16 @@ class _BaseAgent(Generic[ClientT, ResultT]):
 
         This is safe to call from any thread, also before `run`.
         """
-        self.stop_requests += 1
+        self._is_stop_requested = True
         if run := _runs.get((identify_process(), self)):
-            run.runtime.call_from_anywhere(run.state.stop)
+            run.stop("application")
 
     @contextmanager
     def _open_worker(
         self, runtime: Runtime, give_up: float | None, *, until_empty: bool, signals: bool
     ) -> Iterator[Worker]:
-        self._client.session.require_credentials()
+        session = self._client.session
+        directory = find_worker_directory(session.base_url, self._client.agent_id, self._state_root)
         timeout = give_up if until_empty else None
         config = replace(self._config, until_empty=until_empty, give_up_seconds=timeout)
         state = WorkerState(
@@ -137,27 +153,32 @@ class _BaseAgent(Generic[ClientT, ResultT]):
             changed=AsyncCondition() if runtime.is_async else Condition(),
             waits_for_access=not until_empty,
         )
-        key, run = (identify_process(), self), _Run(runtime, state)
+        key, run = (identify_process(), self), _Run(runtime, state, directory)
         if _runs.setdefault(key, run) is not run:
             raise ConfigurationError("This agent is already running. Wait for run() to return.")
         try:
-            if self.stop_requests:
+            if self._is_stop_requested:
                 state.stop()
+            exit_seconds = config.drain_seconds + _SHUTDOWN_SECONDS
             with (
-                consumer_name(self.state_dir, self._consumer) as consumer,
-                closing(Journal(self._choose_journal())) as journal,
-                stop_on_signals(self) if signals else nullcontext(),
+                nullcontext() if until_empty else stop_at_exit(run, exit_seconds),
+                consumer_name(directory, self._consumer) as consumer,
+                closing(Journal(_choose_journal(directory) if directory else None)) as journal,
+                stop_on_signals(run) if signals else nullcontext(),
             ):
                 yield Worker(self._client, self._handler, runtime, state, journal, consumer, config)
         finally:
             del _runs[key]
-            self.stop_requests = 0
+            self._is_stop_requested = False
 
-    def _choose_journal(self) -> Path:
-        """Return the journal's path. SQLite cannot lock a file that was open when the process forked."""
-        processes = {process for process, agent in list(_runs) if agent.state_dir == self.state_dir}
-        ancestors = len(processes) - 1
-        return self.state_dir / (f"record-{ancestors}.sqlite3" if ancestors else "record.sqlite3")
+
+def _choose_journal(directory: Path) -> Path:
+    """Return the journal's path. SQLite cannot lock a file that was open when the process forked."""
+    processes = {
+        process for (process, _), run in _runs.copy().items() if run.directory == directory
+    }
+    ancestors = len(processes) - 1
+    return directory / (f"record-{ancestors}.sqlite3" if ancestors else "record.sqlite3")
 
 
 @hide_private_bases
@@ -183,7 +204,7 @@ class Agent(_BaseAgent[Client, object]):
         projects: Claim only events of these projects.
         consumer: The name that holds the leases. The default is unique among running workers.
         state_dir: Where to keep the journal of completed events. The default is the user's state
-            directory.
+            directory, or memory if that cannot be written.
         drain_seconds: How long running handlers may continue after a stop.
         recovery: Called as ``recovery(error, state)`` after `CursorGone`, before work continues.
             `state` is None if the agent cannot fetch it.
@@ -214,6 +235,8 @@ class Agent(_BaseAgent[Client, object]):
         handle_signals: bool = True,
     ) -> Summary:
         """Handle events until the agent is stopped, and return the number of each outcome.
+
+        In another thread, a run without `until_empty` also stops when the main thread ends.
 
         Args:
             until_empty: Return when no event is claimable and all events are settled.

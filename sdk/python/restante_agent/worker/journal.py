@@ -68,22 +68,23 @@ class Journal:
 
     The worker adds an event after the handler succeeds and before it sends the ack. If the ack is
     lost, the redelivered event is acknowledged without running the handler again. Threads and
-    processes may share the file.
+    processes may share the file. Without a `path`, the journal is in memory.
 
     A SQLite commit for each event would be a fast worker's largest cost. So `add` only appends to
     a second file, whose entries move into the database before every read and every `sync`. On
     Windows, `add` writes to the database.
     """
 
-    def __init__(self, path: Path, *, limit: int = 10_000) -> None:
+    def __init__(self, path: Path | None, *, limit: int = 10_000) -> None:
         self._limit, self._lock = limit, Lock()
-        self._wal_path = Path(f"{path.resolve()}-wal")
-        self._recent_path = Path(f"{path.resolve()}-recent")
+        self._path = path and path.resolve()
+        self._uses_recent = path is not None and filelock.has_fcntl
         self._recent: FileIO | None = None
         try:
-            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            if path is not None:
+                path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._db = sqlite3.connect(
-                path, timeout=15.0, isolation_level=None, check_same_thread=False
+                path or ":memory:", timeout=15.0, isolation_level=None, check_same_thread=False
             )
             _create_schema(self._db)
         except (OSError, sqlite3.DatabaseError) as error:
@@ -169,7 +170,7 @@ class Journal:
 
     def _append_recent(self, entry: bytes) -> bool:
         """Append an entry to the file of recent entries. Return False if that is not possible."""
-        if not filelock.has_fcntl:
+        if not self._uses_recent:
             return False
         with self._lock:
             file = self._lock_recent()
@@ -180,7 +181,7 @@ class Journal:
 
     def _move_recent(self) -> None:
         """Move the recent entries of all processes, including killed ones, into the database."""
-        if not filelock.has_fcntl:
+        if not self._uses_recent:
             return
         with self._lock:
             file = self._lock_recent()
@@ -197,7 +198,7 @@ class Journal:
 
     def _lock_recent(self) -> FileIO:
         if self._recent is None:
-            self._recent = FileIO(self._recent_path, "a+")
+            self._recent = FileIO(f"{self._path}-recent", "a+")
         # The blocking call costs much more, even if the lock is free.
         if not filelock.lock_descriptor(self._recent.fileno(), blocking=False):
             filelock.lock_descriptor(self._recent.fileno(), poll_interval=0.001)
@@ -207,9 +208,14 @@ class Journal:
         """Run a statement, and sync SQLite's write-ahead log, which holds all recent commits."""
         with self._lock:
             self._db.execute(statement, parameters)
+        if self._path is None:
+            return
         # Without the lock, so that handlers can add entries meanwhile. SQLite does not lock this
         # file, so closing it is safe. It is missing only if SQLite syncs each commit itself.
-        with suppress(FileNotFoundError), self._wal_path.open("r+b", buffering=0) as file:
+        with (
+            suppress(FileNotFoundError),
+            Path(f"{self._path}-wal").open("r+b", buffering=0) as file,
+        ):
             os.fsync(file)
 
 

@@ -167,6 +167,7 @@ class WorkerState:
         self.has_authenticated = self.has_claimed = False
         self.stopping = self.closed = False
         self.stopped_at = 0.0
+        self._stop_sources: set[str] = set()
         self.fatal_error: RestanteError | None = None
         self._waits_for_access = waits_for_access
 
@@ -220,10 +221,17 @@ class WorkerState:
     def _log_event(self, message: str, *values: object) -> None:
         log.log(logging.DEBUG if self.outage.is_active else logging.INFO, message, *values)
 
-    def stop(self) -> None:
-        """Stop claiming. A second call also ends the wait for running handlers."""
+    def stop(self, source: str = "application") -> None:
+        """Stop claiming. A second call from one source also ends the wait for running handlers.
+
+        Sources count separately, because the worker and its host can both react to one signal.
+        """
         with self.changed:
-            self.stopped_at = -math.inf if self.stopping else self.clock.monotonic()
+            if source in self._stop_sources:
+                self.stopped_at = -math.inf
+            elif not self.stopping:
+                self.stopped_at = self.clock.monotonic()
+            self._stop_sources.add(source)
             self.stopping = True
             self.changed.notify_all()
 
@@ -241,6 +249,7 @@ class WorkerState:
                 self.fatal_error = error
                 log.error("Stopping because of an error: %s", error)
             self.stop()
+            self.stopped_at = -math.inf
 
     def should_wait_for_access(self, error: RestanteError) -> bool:
         """Return whether `error` denies access that this run had before, which may be restored.

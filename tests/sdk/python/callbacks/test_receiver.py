@@ -21,7 +21,6 @@ from restante_agent import (
     AskFailed,
     AttemptFailed,
     Client,
-    ConfigurationError,
     Delivery,
     Outage,
     Reject,
@@ -270,8 +269,7 @@ def test_example_takes_its_secret_from_the_environment(
 ) -> None:
     example = str(ROOT / "examples/callback_receiver.py")
     monkeypatch.delenv("RESTANTE_CALLBACK_SECRET", raising=False)
-    with pytest.raises(ConfigurationError, match="Set RESTANTE_CALLBACK_SECRET"):
-        runpy.run_path(example)
+    assert runpy.run_path(example)["app"].test_client().post("/hook", json={}).status_code == 503
     monkeypatch.setenv("RESTANTE_CALLBACK_SECRET", NEW)
     (body, headers), now = sign(EVENT | {"payload": {"text": "Hello"}}), int(time.time())
     headers["webhook-timestamp"] = str(now)

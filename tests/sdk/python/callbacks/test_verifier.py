@@ -109,10 +109,17 @@ def test_tampered_signature_is_rejected(name: str, old: str, new: str) -> None:
         make_verifier().verify("POST", URL, headers, BODY)
 
 
-@pytest.mark.parametrize("secrets", [[], "one text", ["whsec_?"], [""], ["whsec_"]])
+@pytest.mark.parametrize("secrets", [[], "one text", ["whsec_?"]])
 def test_invalid_secrets_are_refused(secrets: Any) -> None:
     with pytest.raises(ConfigurationError, match="secret"):
         Verifier(secrets=secrets)
+
+
+@pytest.mark.parametrize("secret", ["", "whsec_", None])
+def test_empty_secret_verifies_nothing(secret: Any) -> None:
+    verifier = Verifier(secrets=[secret])
+    with pytest.raises(ConfigurationError, match="missing or empty"):
+        verifier.verify("POST", URL, sign_headers(), BODY)
 
 
 @pytest.mark.parametrize(

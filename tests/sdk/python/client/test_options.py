@@ -69,7 +69,7 @@ def test_another_client_uses_its_login_instead_of_the_secret() -> None:
         {"timeout": 0},
         {"timeout": httpx2.Timeout(5)},
         {"max_retries": -1},
-        {"client_secret": ""},
+        {"client_secret": "two\nlines"},
         {"http_client": object()},
         {"proxy": "", "http_client": object()},
     ],

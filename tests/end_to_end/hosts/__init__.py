@@ -1,0 +1,1 @@
+"""The SDKs inside other programs: web servers, serverless runtimes and test runners."""
