@@ -33,6 +33,8 @@ jobs:
         with:
           persist-credentials: false
 
+      # This one runs npm and the tools. The SDK's tests also install the oldest and the newest
+      # supported Node.js, which tests/support/programs/conda.py pins.
       - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with:
           node-version: 20
@@ -130,6 +132,6 @@ jobs:
         working-directory: tests/sdk/js/cases
         run: |
           mkdir node_modules
-          cp -r ../../../sdk/js node_modules/restante-agent
+          cp -r ../../../../sdk/js node_modules/restante-agent
           PACKAGE_URL="file:///$(pwd -W)/node_modules/restante-agent/" \
             node --test {agent,ask,auth,client,stream,leases,settle,state,sync}.test.mjs

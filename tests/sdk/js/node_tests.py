@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 
 from tests.sdk.python.real_server import Account
 from tests.support.paths import ROOT
+from tests.support.programs import conda
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import inherit_environment
@@ -17,6 +19,8 @@ from tests.support.serving import inherit_environment
 HERE = Path(__file__).parent
 CASES = HERE / "cases"
 PACKAGE = ROOT / "sdk" / "js"
+OLDEST_NODE, NEWEST_NODE = NODE_VERSIONS = ("node-oldest", "node-newest")
+"""The ends of the supported range of Node.js, as keys of `conda.PACKAGES`."""
 LIST_MEMBERS = """
 import { Client } from "restante-agent";
 const client = new Client({ baseUrl: "http://localhost", clientId: "agt_1", clientSecret: "secret" });
@@ -27,6 +31,11 @@ const members = [...Object.keys(client), ...Object.getOwnPropertyNames(Client.pr
     : name);
 """
 """JavaScript that sets `members` to the client's public names, such as `rooms.post`."""
+
+
+def install_node(version: str) -> Path:
+    """Return the program for one of `NODE_VERSIONS`, or skip the test."""
+    return skip_if_unavailable(lambda: conda.install(version)) / "node"
 
 
 def with_package(folder: Path) -> Path:
@@ -41,27 +50,32 @@ def package_url(folder: Path) -> str:
     return f"file://{folder}/node_modules/restante-agent/"
 
 
-def run_cases(folder: Path, *names: str, env: Mapping[str, str] | None = None) -> None:
-    """Run files from `cases` with `node --test`. A failure includes the test report."""
-    program = skip_if_unavailable(node)
+def run_cases(folder: Path, *names: str, version: str, env: Mapping[str, str]) -> None:
+    """Run files from `cases` with `node --test`. They must pass without a warning from Node."""
+    program = install_node(version)
     for path in CASES.iterdir():
         (folder / path.name).symlink_to(path)
     done = subprocess.run(
         # Preserve symlinks, so that Node finds the package next to the links.
         [program, "--preserve-symlinks", "--preserve-symlinks-main", "--test", *names],
         cwd=folder,
-        env=environment({"PACKAGE_URL": package_url(folder), **(env or {})}),
+        env=environment({"PACKAGE_URL": package_url(folder), **env}),
         capture_output=True,
         text=True,
         timeout=100,
         check=False,
     )
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
+    # Node 18 calls Ed25519 experimental. Only the option `jwks` uses it.
+    warnings = re.findall(
+        r"\(node:\d+\) (?!ExperimentalWarning: The Ed25519).*", done.stdout + done.stderr
+    )
+    assert not warnings, warnings
 
 
 def environment(extra: Mapping[str, str]) -> dict[str, str]:
     """Return this process's environment without its RESTANTE_ variables, plus `extra`."""
-    return {**inherit_environment(), "NODE_NO_WARNINGS": "1", **extra}
+    return {**inherit_environment(), **extra}
 
 
 def run_program(

@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.js.node_tests import PACKAGE, package_version, run_program, with_package
+from tests.sdk.js.node_tests import OLDEST_NODE, PACKAGE, package_version, run_program, with_package
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET
 from tests.sdk.python.fake_server import served
 from tests.support.paths import ROOT
+from tests.support.programs import conda
 from tests.support.programs.unavailable import Unavailable, skip_if_unavailable
 
 pytestmark = pytest.mark.slow
@@ -64,6 +65,11 @@ def test_package_version_matches_the_server() -> None:
     expected = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert package_version() == expected
     assert f'"{expected}"' in (PACKAGE / "lib" / "platform.js").read_text()
+
+
+def test_oldest_supported_node_is_the_oldest_that_is_tested() -> None:
+    supported = json.loads((PACKAGE / "package.json").read_text())["engines"]["node"]
+    assert conda.PACKAGES[OLDEST_NODE].startswith(f"nodejs=={supported.removeprefix('>=')}.")
 
 
 def imports(path: Path) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page
 
-from tests.sdk.js.node_tests import PACKAGE, run_cases, with_package
+from tests.sdk.js.node_tests import NODE_VERSIONS, PACKAGE, run_cases, with_package
 from tests.sdk.js.page_server import PageServer
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 from tests.support.programs.chromium import chromium
@@ -46,9 +46,11 @@ def credentials(account: Account) -> dict[str, str]:
     return {"client_id": account.client_id, "client_secret": account.client_secret}
 
 
+@pytest.mark.parametrize("version", NODE_VERSIONS)
 def test_node_tests_pass_against_a_real_server(
-    server: SdkServer, signed_server: SdkServer, tmp_path: Path
+    version: str, signed_server: SdkServer, tmp_path: Path
 ) -> None:
+    server = SdkServer(signed_server.served)  # Each version needs its own tenant for the names.
     accounts = {
         "url": server.served.url,
         "project": PROJECT,
@@ -67,7 +69,10 @@ def test_node_tests_pass_against_a_real_server(
         "strict": credentials(signed_server.agent(*ACTIONS)),
     }
     run_cases(
-        with_package(tmp_path / "node"), "real_server.mjs", env={"ACCOUNTS": json.dumps(accounts)}
+        with_package(tmp_path / "node"),
+        "real_server.mjs",
+        version=version,
+        env={"ACCOUNTS": json.dumps(accounts)},
     )
 
 

@@ -14,7 +14,7 @@ from restante.callbacks.challenge import new_challenge
 from restante.callbacks.delivery.signing import WebhookKeys, build_signed_headers
 from restante.callbacks.secrets import compute_challenge_response
 from restante.egress.url import parse_url
-from tests.sdk.js.node_tests import CASES, run_cases, with_package
+from tests.sdk.js.node_tests import CASES, NODE_VERSIONS, run_cases, with_package
 from tests.support.vectors import rfc9421
 
 NEW_SECRET, OLD_SECRET = (
@@ -62,11 +62,12 @@ def build_signed_webhooks() -> dict[str, object]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(110)
-def test_node_unit_tests_pass(tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", NODE_VERSIONS)
+def test_node_unit_tests_pass(version: str, tmp_path: Path) -> None:
     signed = tmp_path / "signed.json"
     signed.write_text(json.dumps(build_signed_webhooks()))
     vectors = Path(rfc9421.__file__).with_suffix(".json")
     env = {"SIGNED": str(signed), "VECTORS": str(vectors)}
     files = sorted(path.name for path in CASES.glob("*.test.mjs"))
     assert files
-    run_cases(with_package(tmp_path / "node"), *files, env=env)
+    run_cases(with_package(tmp_path / "node"), *files, version=version, env=env)

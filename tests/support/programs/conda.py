@@ -19,6 +19,8 @@ PACKAGES = {
     "mysql-8.0": "mysql-server==8.0.33",
     "mysql-8.4": "mysql-server==8.4.2",
     "mysql-9": "mysql-server==9.6.0",
+    "node-newest": "nodejs==26.10.0",
+    "node-oldest": "nodejs==18.20.5",
     "ntfy": "ntfy==2.21.0",
     "postgresql": "postgresql==17.10",
     "traefik": "traefik==3.7.1",

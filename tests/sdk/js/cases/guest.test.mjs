@@ -84,7 +84,10 @@ test("clients share their connections", async (t) => {
   const server = createServer((_, response) => response.end('{"access_token": "token", "head": 0}'));
   server.keepAliveTimeout = 60_000;
   server.on("connection", () => connections++);
-  t.after(() => server.close().closeAllConnections());
+  t.after(() => {
+    server.close();
+    server.closeAllConnections();
+  });
   await once(server.listen(0, "127.0.0.1"), "listening");
   for (let n = 0; n < 20; n += 1) {
     await new Client({ ...CREDENTIALS, baseUrl: `http://127.0.0.1:${server.address().port}` }).inbox.stats();
