@@ -23,6 +23,7 @@ from tests.support.programs import (
     conda,
     debian,
     identity_providers,
+    javascript_hosts,
     langchain_clients,
     local_model,
     node_postgres,
@@ -79,6 +80,8 @@ TOOLS: dict[str, Callable[[], object]] = {
     "OAuth for Go": openapi_generator.install_go_libraries,
     "LangChain's MCP adapters": langchain_clients.install_python,
     "LangChain.js": langchain_clients.install_javascript,
+    "Express, Functions Framework and Jest": javascript_hosts.install_small,
+    "Next.js and Wrangler": javascript_hosts.install_large,
     **{tool: partial(conda.install, tool) for tool in conda.PACKAGES},
 }
 
@@ -100,6 +103,7 @@ OUTSIDE_CI = (
     "OAuth for Go",
     "LangChain's MCP adapters",
     "LangChain.js",
+    "Next.js and Wrangler",
 )
 """The tools that only `--all` fetches, because their tests opt out of CI."""
 

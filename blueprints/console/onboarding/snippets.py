@@ -60,9 +60,9 @@ _INSTALL_PYTHON = Step(
 )
 _INSTALL_JAVASCRIPT = Step(
     "Install the JavaScript SDK",
-    "npm install ./sdk/js",
-    "Replace ./sdk/js with the path to that folder in a clone of the Restante repository, or with "
-    "restante-agent for a published release. It needs Node.js 18 or newer.",
+    'npm install "$(npm pack --silent ./sdk/js)"',
+    "Replace ./sdk/js with the path to that folder in a clone of the Restante repository. For a "
+    "published release, run npm install restante-agent. It needs Node.js 18 or newer.",
     kind="install",
 )
 _PYTHON_AGENT = """\

@@ -1,0 +1,6 @@
+import { Receiver } from "restante-agent/callbacks";
+
+import { handle } from "../../handler.mjs";
+
+const receiver = new Receiver(handle);
+export const POST = receiver.fetch;
