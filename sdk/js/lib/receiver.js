@@ -27,6 +27,9 @@ const STATUSES = { ack: 200, release: 409, reject: 422 };
 const BODY_WAS_PARSED =
   "The framework has already parsed the body, but the signature covers its exact bytes. Turn off body parsing for this " +
   "route, or keep the bytes in request.rawBody. In Express, add the route before express.json().";
+const BODY_WAS_USED =
+  "The request's body has already been read. Call the receiver before any middleware that reads it, or let that " +
+  "middleware read request.clone().";
 const NOT_AN_EVENT =
   "Receiver handles events, but this request is a notification. Register the callback with the mode deliver, or use Verifier.";
 
@@ -58,7 +61,7 @@ export class Receiver {
   // These two are fields, so that they can be passed to a server without bind().
   fetch = async (request) => {
     const { method, url, headers } = request;
-    const { body, ...init } = await this.#respond(method, url, Object.fromEntries(headers), request.body ?? []);
+    const { body, ...init } = await this.#respond(method, url, Object.fromEntries(headers), readFetchChunks(request));
     return new Response(body, init);
   };
 
@@ -207,6 +210,15 @@ const readTimeout = ({ "restante-timeout": text }) =>
 
 /** Return `origin` with the path and the query of `url`, which may be relative. */
 const replaceOrigin = (url, origin) => origin.replace(/\/$/, "") + url.replace(ORIGIN, "");
+
+/**
+ * Yield the raw body of a request of the Fetch API.
+ * @param {Request} request
+ */
+async function* readFetchChunks(request) {
+  if (request.bodyUsed) throw new errors.ConfigurationError(BODY_WAS_USED);
+  yield* request.body ?? [];
+}
 
 /** Yield the raw body of a Node.js request. A platform that has read it already keeps it in `rawBody` or `body`. */
 async function* readNodeChunks(request) {

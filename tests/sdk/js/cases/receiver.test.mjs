@@ -129,6 +129,14 @@ test("report accepts a text", async () => {
   assert.deepEqual(body, { progress: { message: "half way" } });
 });
 
+test("a Request whose body a middleware has read gets advice", async () => {
+  const log = recordingLog();
+  const request = new Request("http://localhost:8001/hook", sign());
+  await request.json();
+  assert.equal((await createReceiver(() => 1, { log }).fetch(request)).status, 503);
+  assert.match(log.warnings.join(), /request\.clone\(\)/);
+});
+
 test("node:http needs the raw body, which a middleware may provide", async () => {
   const log = recordingLog();
   const server = createServer(async (request, response) => {
