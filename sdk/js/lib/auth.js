@@ -2,6 +2,7 @@
 import { parseObject } from "./encoding.js";
 import * as errors from "./errors.js";
 import { errorFromProblem, errorFromResponse, parseRetryAfter } from "./http.js";
+import { platform } from "./platform.js";
 import { importSigningKey } from "./signing.js";
 
 /**
@@ -95,6 +96,7 @@ export class TokenCache {
     const cached = this.#tokens.get(scope);
     if (cached && cached.value !== rejected && core.clock.now() < cached.refreshAt) return cached;
     const mustBeNew = rejected !== null;
+    if (!platform.canSharePromises) return this.#fetch(core, scope, mustBeNew);
     const key = `${mustBeNew} ${scope}`;
     if (!this.#pending.has(key)) {
       this.#pending.set(

@@ -1,5 +1,7 @@
 /** The request pipeline behind every Client method: add a token and a signature, send, and retry. */
+
 import { CallbackCredentials, SecretCredentials, TokenCache } from "./auth.js";
+import { restoreNames } from "./class_names.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import {
@@ -36,6 +38,8 @@ const STALE_ATTEMPT_SECONDS = 60;
 const SMALL_BODY_BYTES = 1024;
 /** The levels of a request body around a payload, as in {"events": [{"payload": …}]}. */
 const ENVELOPE_DEPTH = 3;
+
+restoreNames(errors);
 
 /** A client's settings and its request pipeline. Copies made by with() share `tokens`, `signer`, `store` and `server`. */
 export class ClientCore {

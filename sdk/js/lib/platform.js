@@ -32,6 +32,8 @@ export const platform = Object.seal({
   },
   /** Return whether the tabs of an origin can share one notification stream. */
   canShareStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
+  /** Cloudflare Workers never settles a promise after the request that created it has ended. */
+  canSharePromises: globalThis.navigator?.userAgent !== "Cloudflare-Workers",
   /** Turn off Node's warning about an AbortSignal with more than ten listeners. */
   allowManyListeners: (_signal) => {},
   /** Call a function on SIGTERM and SIGINT. Returns the function to call when the worker has stopped. */

@@ -3,6 +3,7 @@
  * from what a handler returned or threw, and the Settler sends it to the server, in a batch if possible.
  */
 
+import { restoreNames } from "./class_names.js";
 import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import { shortenError, TRUNCATED } from "./error_text.js";
 import * as errors from "./errors.js";
@@ -121,6 +122,8 @@ export class Outage extends errors.RestanteError {
     trackOutcome(this);
   }
 }
+
+restoreNames({ Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn });
 
 const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 

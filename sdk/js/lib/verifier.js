@@ -1,4 +1,5 @@
 /** Verifying a callback's requests and responding to challenges. callbacks.d.ts documents the public API. */
+import { restoreNames } from "./class_names.js";
 import { contentDigest, fromBase64, hex, parseObject, sha256, utf8 } from "./encoding.js";
 import { ConfigurationError, RestanteError, UnexpectedResponse } from "./errors.js";
 import { checkNames } from "./options.js";
@@ -22,6 +23,7 @@ const HMAC = { name: "HMAC", hash: "SHA-256" };
 
 /** The request is forged, expired or replayed. Respond with 401. */
 export class VerificationError extends RestanteError {}
+restoreNames({ VerificationError });
 
 /** Checks the Standard Webhooks signature with the secrets, and the RFC 9421 signature with the server's key set. */
 export class Verifier {

@@ -180,6 +180,21 @@ def test_cloudflare_worker_reads_its_variables_and_receives(project: Project) ->
 
 
 @needs_large_hosts
+def test_client_outlives_a_cloudflare_request_that_ends_early(project: Project) -> None:
+    with serve_in_workerd(project, "cloudflare_publisher.mjs"):
+        assert project.post("/abandon") == 200
+        assert project.post("/publish") == 200
+
+
+@needs_large_hosts
+def test_errors_keep_their_names_in_a_minified_bundle(project: Project) -> None:
+    with serve_in_workerd(project, "cloudflare_publisher.mjs") as host:
+        assert project.post("/fail") == 200
+        wait_until(lambda: "The error is" in host.tail(), "the log line")
+        assert "The error is NotFound." in host.tail()
+
+
+@needs_large_hosts
 def test_next_js_installs_builds_without_secrets_receives_and_stops(project: Project) -> None:
     # Turbopack does not follow links out of the project, so it gets copies of the packages.
     packages = skip_if_unavailable(javascript_hosts.install_large).parent
