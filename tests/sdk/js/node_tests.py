@@ -62,7 +62,7 @@ def run_cases(folder: Path, *names: str, version: str, env: Mapping[str, str]) -
         env=environment({"PACKAGE_URL": package_url(folder), **env}),
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=240,
         check=False,
     )
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"

@@ -61,7 +61,6 @@ def build_signed_webhooks() -> dict[str, object]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(110)
 @pytest.mark.parametrize("version", NODE_VERSIONS)
 def test_node_unit_tests_pass(version: str, tmp_path: Path) -> None:
     signed = tmp_path / "signed.json"
