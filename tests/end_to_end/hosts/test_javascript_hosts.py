@@ -120,6 +120,7 @@ def test_receiver_without_a_secret_loads_and_logs_why_it_refuses(project: Projec
     [
         pytest.param(signal.SIGTERM, [], -signal.SIGTERM, id="SIGTERM"),
         pytest.param(signal.SIGINT, [], -signal.SIGINT, id="SIGINT"),
+        pytest.param(signal.SIGTERM, ["--signal-exit"], -signal.SIGTERM, id="a library listens"),
         pytest.param(signal.SIGTERM, ["--own-handler"], 7, id="the application exits by itself"),
     ],
 )

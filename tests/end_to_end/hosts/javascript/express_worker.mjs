@@ -2,6 +2,9 @@
 import express from "express";
 import { Agent, Client } from "restante-agent";
 
+// Jest brings this library, as many packages do.
+if (process.argv.includes("--signal-exit")) (await import("signal-exit")).default(() => {});
+
 const app = express();
 const finished = new Promise((resolve) => {
   app.post("/finish", (_request, response) => response.end(resolve));
