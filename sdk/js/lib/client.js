@@ -115,7 +115,7 @@ export class Client {
   }
 
   async ack(...args) {
-    const fields = readLeaseArguments("ack", args);
+    const fields = readLeaseArguments("ack", args, ["result", "run"]);
     return parseBody(await sendLease(this.core, "ack", fields, { expects: "event_id", probeOn413: true }));
   }
 

@@ -1,7 +1,7 @@
 /** A call can name a lease by its claimed event, or by the event's ID and generation. This module accepts both. */
 import { isObject } from "./encoding.js";
 import { ConfigurationError } from "./errors.js";
-import { toFields, toSnakeCase } from "./options.js";
+import { checkNames, toFields, toSnakeCase } from "./options.js";
 
 /** @import { JsonObject } from "./types.js" */
 
@@ -19,14 +19,16 @@ export const toProgress = (progress) => (typeof progress === "string" ? { messag
 
 /**
  * Return the fields of a request for the arguments (event, options) or (eventId, generation, options).
+ * With `names`, any other option is an error.
  * @returns {JsonObject}
  */
-export function readLeaseArguments(operation, args) {
+export function readLeaseArguments(operation, args, names = null) {
   const [event, ...rest] = args;
   const [eventId, generation, options] = isObject(event) ? [event.event_id, event.claim_generation, ...rest] : args;
   if (typeof generation !== "number") {
     throw new ConfigurationError(`${operation} takes one claimed event, or its event_id and claim_generation.`);
   }
+  if (names) checkNames(`After the event, ${operation}`, names, options);
   return { ...toFields(options), event_id: eventId, claim_generation: generation };
 }
 

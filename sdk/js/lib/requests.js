@@ -24,12 +24,16 @@ export function parseResults(results) {
   });
 }
 
-/** Let a response be used like the array in its field `name`: it iterates, and it has a length. */
-export const asList = (response, name) =>
-  Object.defineProperties(response, {
-    length: { get: () => response[name].length },
-    [Symbol.iterator]: { value: () => response[name].values() },
+/** Give a response the items, the length and the iterator of the array in its field `name`. None is enumerable. */
+export function asList(response, name) {
+  const items = response[name];
+  if (!Array.isArray(items)) throw new UnexpectedResponse(`The response has no "${name}" array.`);
+  for (const [index, value] of items.entries()) Object.defineProperty(response, index, { value });
+  return Object.defineProperties(response, {
+    length: { value: items.length },
+    [Symbol.iterator]: { value: () => items.values() },
   });
+}
 
 /** Return the request options for a body with settlements: the body, and the default token if a release asks. */
 export function withQuestions(body) {

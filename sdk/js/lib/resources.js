@@ -26,8 +26,10 @@ export const events = (core) => ({
   list: (query) => readPage(core, query),
   listIfChanged: (etag, query) => readPage(core, query, etag),
   get: async (eventId) => core.json("GET", `${core.agentPath}/inbox/${segment(eventId, "event_id")}`),
-  cancel: async (eventId, { project, ...body } = {}) =>
-    core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: namedScope(project) }),
+  async cancel(eventId, options) {
+    const { project, reason } = checkNames("After the ID, cancel", ["reason", "project"], options);
+    return core.json("POST", `${eventPath(eventId)}/cancel`, { body: { reason }, scope: namedScope(project) });
+  },
 });
 
 /** @type {(core: ClientCore) => Client["inbox"]} */

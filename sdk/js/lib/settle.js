@@ -13,7 +13,7 @@ import { checkNames, toFields } from "./options.js";
 import { platform } from "./platform.js";
 import { toPublication, toQuestion } from "./publication.js";
 import { fillIn, parseResults } from "./requests.js";
-import { retryDelay } from "./timing.js";
+import { retryDelay, uniform } from "./timing.js";
 
 /**
  * @import { Worker } from "./agent.js"
@@ -31,6 +31,8 @@ const MAX_QUEUE_SECONDS = 0.07;
 const MAX_BATCH_BYTES = 56 * 1024;
 const MAX_RETRY_SECONDS = 5;
 const MAX_RELEASE_SECONDS = 300;
+/** After this many releases, a version conflict uses an attempt, because the version may be wrong. */
+const MAX_FREE_CONFLICTS = 8;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_OUTAGE_LENGTH = 500;
 const MIN_OUTAGE_SECONDS = 1;
@@ -483,7 +485,7 @@ export async function settleOnce(client, delivery, outcome, log) {
       return reject;
     }
     // If a turn failed because the claim scope was withdrawn, this request fails too, and the turn can be retried.
-    const release = releaseForInvalidOutcome(outcome, error);
+    const release = releaseForConflict(delivery, error) ?? releaseForInvalidOutcome(outcome, error);
     await sendOutcome(client, delivery, release);
     log.warn(`The server rejected the handler's outcome event_id=${delivery.event.event_id} error=${error.message}`);
     return release;
@@ -574,7 +576,18 @@ function isCausedByResult(outcome, error) {
 }
 
 /**
- * Return the release that replaces a refused outcome. Only a question to a full inbox uses no attempt.
+ * Return a Release if the turn only lost a race for a key, or else null. Its random delay spreads the rivals.
+ * @param {Delivery} delivery
+ * @param {SdkError} error
+ */
+function releaseForConflict({ earlierReleases }, { failures = [] }) {
+  const isRace = failures.length && failures.every(({ problem }) => problem?.type === "/problems/version-conflict");
+  if (!isRace || earlierReleases >= MAX_FREE_CONFLICTS) return null;
+  return new Release({ delaySeconds: uniform(Math.random, 1, 2) * 2 ** earlierReleases });
+}
+
+/**
+ * Return the release that replaces any other refused outcome. Only a question to a full inbox uses no attempt.
  * @param {Outcome} outcome
  * @param {SdkError} error
  */

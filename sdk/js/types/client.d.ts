@@ -110,7 +110,7 @@ export type Publication = Addressed<wire.AddressedPublication>;
 /** The options of `publish(to, payload, options)`. The default `causationId` is the event that is being handled. */
 export type PublishOptions = Omit<Publication, "to" | "recipients" | "payload">;
 /** A response that holds a list iterates over it, and has its length. */
-type ListOf<Item> = Iterable<Item> & { readonly length: number };
+type ListOf<Item> = Iterable<Item> & ArrayLike<Item>;
 /** The inherited fields are those of the only event. With several events, reading them throws a TypeError. */
 export interface PublishResult extends Readonly<wire.PublishedEvent>, ListOf<wire.PublishedEvent> {
   events: wire.PublishedEvent[];

@@ -243,6 +243,13 @@ def test_fastapi_example_of_the_guide_handles_an_event_and_stops(host: Host) -> 
     assert "Traceback" not in process.log.read_text()
 
 
-def test_fastapi_example_of_the_guide_reports_missing_credentials(host: Host) -> None:
-    del host.variables["RESTANTE_CLIENT_SECRET"]
-    wait_for_log(host.start(GUIDE, UVICORN), "No credentials were found")
+@pytest.mark.parametrize(
+    ("secret", "error"), [("", "No credentials were found"), ("wrong", "invalid_client")]
+)
+def test_fastapi_example_of_the_guide_exits_without_valid_credentials(
+    host: Host, secret: str, error: str
+) -> None:
+    host.variables["RESTANTE_CLIENT_SECRET"] = secret
+    process = host.start(GUIDE, UVICORN)
+    assert process.popen.wait(60) != 0
+    assert error in process.log.read_text()

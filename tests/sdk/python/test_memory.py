@@ -26,7 +26,9 @@ from restante_agent import (
 )
 from restante_agent.errors import CursorGone, RevisionGone, TurnConflict
 from restante_agent.types import MemoryEntry, MemoryWrite, Settlement, State
+from restante_agent.worker.actions import MAX_FREE_CONFLICTS
 from restante_agent.worker.journal import Journal, Position
+from tests.sdk.js.node_tests import run_node
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer, start_sdk_server
 
 pytestmark = pytest.mark.slow
@@ -183,15 +185,13 @@ def test_handler_can_return_turns(server: SdkServer, tmp_path: Path, kind: str) 
                     )
 
             summary = anyio.run(run)
-        assert (summary.acked, summary.rejected, summary.failed) == (1, 1, 2)
+        assert (summary.acked, summary.rejected, summary.failed) == (1, 1, 1)
         assert client.receipts.get(seen[0].event.event_id).result == {"done": True}
         assert client.memory.get("k").value == 1
         assert client.memory.get("l").value == 2
         with pytest.raises(NotFound):
             client.memory.get("gone")
-        failed = client.events.get(seen[2].event.event_id).last_error
-        assert failed is not None
-        assert (failed["code"], failed["outcome"]) == ("turn_conflict", "none")
+        assert client.events.get(seen[2].event.event_id).status == "pending"
         odd = client.events.get(seen[3].event.event_id).last_error
         assert odd is not None
         assert odd["code"] == "handler_result"
@@ -271,3 +271,29 @@ def test_memory_commands(server: SdkServer, tmp_path: Path) -> None:
     assert [line.split()[1] for line in listed[1:]] == ["a/b", "c"]
     assert run("rm", "c", *here)[:2] == (0, "c was deleted at version 3")
     assert len(run("ls", "--project", PROJECT, "--json")[1].split('"project"')) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", ["python", "node"])
+def test_only_a_repeated_version_conflict_uses_an_attempt(
+    server: SdkServer, tmp_path: Path, language: str
+) -> None:
+    account = server.agent(*ALL)
+    program = """
+        const handle = () => new Turn({ memory: [{ key: "count", value: 1, ifVersion: 7 }] });
+        await new Agent(new Client(), handle).run({ untilEmpty: true });
+    """
+    with account.client() as client:
+        old = client.publish(account.client_id, {}, max_attempts=1)
+        for _ in range(MAX_FREE_CONFLICTS):
+            client.release(client.claim()[0])
+        new = client.publish(account.client_id, {}, max_attempts=1)
+        if language == "node":
+            run_node(account, tmp_path, program)
+        else:
+            turn = Turn(memory=[MemoryWrite("count", 1, if_version=7)])
+            Agent(client, lambda _: turn, state_dir=tmp_path).run(until_empty=True)
+        retried, failed = client.events.get(new.event_id), client.events.get(old.event_id)
+    assert (retried.status, retried.attempts) == ("pending", 0)
+    assert failed.last_error is not None
+    assert (failed.status, failed.last_error["code"]) == ("quarantined", "turn_conflict")

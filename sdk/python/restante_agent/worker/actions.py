@@ -10,6 +10,7 @@ from typing import Any
 
 from restante_agent import _json, errors
 from restante_agent._internal.logs import log
+from restante_agent._internal.process_state import Jitter
 from restante_agent._json import to_json_value
 from restante_agent.client import AsyncApi
 from restante_agent.resources.leases import build_settle_call
@@ -47,14 +48,16 @@ MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255
 NO_ROOM_SECONDS = 300
 """The pause after a limit has prevented a question. Each new try can call a model."""
 MAX_RELEASE_SECONDS = 300
+MAX_FREE_CONFLICTS = 8
+"""After this many releases, a version conflict uses an attempt, because the version may be wrong."""
 RETRIED_ERRORS = (*errors.TRANSIENT_ERRORS, *errors.ACCESS_ERRORS, errors.IdempotencyInFlight)
 
 
 async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> Outcome:
     """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
 
-    A refused result rejects the event, and a question to a full inbox postpones it. Any other
-    refused content counts as a failed attempt.
+    A refused result rejects the event. A version conflict or a question to a full inbox postpones
+    it. Any other refused content counts as a failed attempt.
     If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
     """
     event_id, ending = delivery.event.event_id, get_ending(action)
@@ -67,7 +70,7 @@ async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action
             result = ending.result if isinstance(ending, Ack) else None
             await send_action(client, delivery, _reject_refused_result(event_id, result, error))
             return Outcome.REJECTED
-        release = _release_refused_action(action, error)
+        release = _find_conflict_retry(delivery, error) or _release_refused_action(action, error)
         await send_action(client, delivery, release)
         log.warning(
             "The server rejected the handler's outcome event_id=%s error=%s", event_id, error
@@ -447,6 +450,18 @@ def _reject_refused_result(event_id: str, result: Any, error: errors.ApiError) -
         "limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
     )
     return reject_result(event_id, code, cause)
+
+
+def _find_conflict_retry(delivery: WorkerDelivery, error: Exception) -> Release | None:
+    """Return a release if the turn only lost a race for a key. Its random delay spreads the rivals."""
+    failures = error.failures if isinstance(error, errors.TurnConflict) else ()
+    problems = {failure.get("problem", {}).get("type") for failure in failures}
+    if (
+        problems != {"/problems/version-conflict"}
+        or delivery.earlier_releases >= MAX_FREE_CONFLICTS
+    ):
+        return None
+    return Release(Jitter().uniform(1, 2) * 2**delivery.earlier_releases)
 
 
 def _release_refused_action(

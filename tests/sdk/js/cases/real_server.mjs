@@ -367,6 +367,9 @@ test("results iterate, and every method that settles accepts a claimed event", a
   assert.deepEqual([sent.length, claim.length, (await client.leases.list()).length], [8, 7, 7]);
 
   const [acked, released, rejected, settled, delayed, turned, carried] = claim;
+  assert.equal(claim[0], acked);
+  await assert.rejects(client.ack(acked, { ok: true }), /takes { result, run }, not ok/);
+  await assert.rejects(client.events.cancel(acked.event_id, "why"), /takes { reason, project }/);
   await client.renew(acked, { progress: "half way" });
   assert.deepEqual((await client.receipts.get(acked.event_id)).progress, { message: "half way" });
   await client.ack(acked, { result: 1 });
