@@ -344,6 +344,7 @@ def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[s
     description="Returns the events that the agent currently holds, with their payloads. Use it "
     "to resume work after a restart.",
     response_examples={"basic": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
+    housekeeping=True,
 )
 def list_claims(
     session: Session, call: ApiRequest, query: ClaimListQuery
@@ -364,6 +365,7 @@ def list_claims(
     "counting a failed attempt. Use it when a process shuts down.",
     examples={"consumer": {"consumer": "laptop-a"}},
     response_examples={"basic": {"released": 3}},
+    housekeeping=True,
 )
 def release_claims(
     session: Session, call: ApiRequest, body: ReleaseClaimsRequest

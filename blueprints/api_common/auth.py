@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from flask import Request
+from flask import Request, current_app
 from werkzeug.datastructures import EnvironHeaders
 
 from blueprints.api_common.admission import admit_caller
@@ -27,6 +27,7 @@ from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
 from restante.auth.authenticator import Caller
 from restante.auth.denials import DeniedRequest
+from restante.auth.refusals import explain_request_error
 from restante.auth.signatures import errors
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.verify import commit_nonce, verify
@@ -360,11 +361,25 @@ def _group_headers(environ: Environ) -> dict[str, Sequence[str]]:
 def audit_denial(error: engine_errors.RestanteError, request: Request) -> None:
     """Write a denied request to the audit log, unless its token was only missing or expired.
 
+    If the denial keeps an agent from claiming, the console also shows it on the agent's page.
     This opens its own transaction after the request's. The response is the same if it fails.
     """
     denial = _build_denial(error, request)
-    if denial is not None:
-        app_state().denials.record(denial)
+    if denial is None:
+        return
+    app_state().denials.record(denial)
+    if _can_claim_through(request) and (
+        refusal := explain_request_error(denial.caller_id or "", error)
+    ):
+        app_state().presence.record_refusal(refusal)
+
+
+def _can_claim_through(request: Request) -> bool:
+    """Return whether the request's route is one that an agent needs in order to handle events."""
+    view = current_app.view_functions.get(request.endpoint or "")
+    access = None if view is None else find_access(view)
+    is_mcp = request.environ.get(_AUDIENCE_KEY) is Audience.MCP
+    return is_mcp or (access is not None and ScopeAction.CLAIM in access.scopes)
 
 
 def _build_denial(error: engine_errors.RestanteError, request: Request) -> DeniedRequest | None:

@@ -34,7 +34,6 @@ from restante import errors
 from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.models.accounts import PrincipalKind
-from restante.notifications.presence import Activity
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
 from restante.storage.group_commit import Operation, Postponed
@@ -121,6 +120,8 @@ class Endpoint:
     grouped: bool = False
     # Agents call the handler often, so it gets a `DeliverySession` and not `db.session`.
     delivery: bool = False
+    # A worker calls this as it starts or stops, so a success does not show that it can claim.
+    housekeeping: bool = False
 
     handler: Handler = field(init=False)
     body: type[BaseModel] | None = field(init=False)
@@ -235,7 +236,6 @@ def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
 def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
     """Run the handler. If the caller was not as assumed, authorize it and run the handler again."""
     state, caller = app_state(), call.caller
-    activity = Activity.REQUEST
     shows_presence = endpoint.access.own_agent_only or call.principal.kind is PrincipalKind.SERVICE
     for _ in range(MAX_ATTEMPTS):
         try:
@@ -248,11 +248,12 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
             if not auth.confirm_now(caller):
                 raise
         else:
-            activity = Activity.CLAIM if ScopeAction.CLAIM in endpoint.access.scopes else activity
+            if ScopeAction.CLAIM in endpoint.access.scopes and not endpoint.housekeeping:
+                state.presence.record_claim(call.principal.id)
             return response
         finally:
             if caller.confirmed and shows_presence:
-                state.presence.record(call.principal.id, activity)
+                state.presence.record(call.principal.id)
         _authorize(endpoint, call)
     raise errors.Overloaded
 

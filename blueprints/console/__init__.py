@@ -46,6 +46,7 @@ def install(app: Flask) -> None:
         callback_origin=callback_health.callback_origin,
         callback_path=callback_health.masked_path,
         callback_health=callback_health.describe_health,
+        callback_remedy=callback_health.describe_remedy,
         success_rate=callback_health.describe_success_rate,
         attempt_result=callback_health.describe_result,
         untrusted=filters.untrusted,

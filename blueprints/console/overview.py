@@ -10,7 +10,7 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
 from blueprints.console.common import current_user, login_required, permission_required
-from blueprints.console.common.history_charts import ChartSet, describe_obstacle, load_charts
+from blueprints.console.common.history_charts import ChartSet, load_charts
 from blueprints.console.common.layout import load_badges
 from blueprints.console.common.user import is_local_demo
 from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
@@ -77,7 +77,6 @@ def index(session: Session) -> ResponseReturnValue:
         inbox_count_cap=INBOX_COUNT_CAP,
         day=timedelta(days=1),
         history=history,
-        has_blocked_inboxes=any(describe_obstacle(inbox, now) for inbox in summary.inboxes),
     )
 
 

@@ -19,12 +19,13 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.oauth import browser_clients, clients
 from restante.audit.entries import Action
-from restante.auth import denials
+from restante.auth import denials, refusals
 from restante.auth.audiences import InvalidTarget, parse_resource
 from restante.auth.oauth.login_clients import find_login_client
 from restante.auth.oauth.refresh_tokens import AgentDisabled
 from restante.errors import RateLimited, TenantSuspended
 from restante.models.auth import Audience
+from restante.notifications.presence import Refusal
 from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state
 
@@ -189,9 +190,12 @@ def _handle_oauth_error(error: OAuth2Error) -> Response:
     """Convert an OAuth error to a response, counting and auditing it as its type requires."""
     session, attempt = current_session(), clients.build_attempt()
     text = error.description or "The server rejected the request."
+    if request.path == TOKEN_PATH and (refusal := _find_refusal(session, error.error, text)):
+        app_state().presence.record_refusal(refusal)
     if error.error == "invalid_client":
-        reason = "client authentication failed"
-        denials.record_token_denial(session, attempt.client, reason, audit=attempt.audit)
+        denials.record_token_denial(
+            session, attempt.client, denials.WRONG_CREDENTIALS, audit=attempt.audit
+        )
         if clients.read_credentials().method is not clients.ClientAuthMethod.NONE:
             denials.count_wrong_secret(session, attempt)
         return clients.oauth_error(error.error, text, 401, WWW_Authenticate=clients.BASIC_CHALLENGE)
@@ -200,6 +204,23 @@ def _handle_oauth_error(error: OAuth2Error) -> Response:
     elif error.error in ("invalid_scope", "invalid_target", "unauthorized_client"):
         denials.record_token_denial(session, attempt.client, error.error, audit=attempt.audit)
     return clients.oauth_error(error.error or "invalid_request", text, error.status_code)
+
+
+def _find_refusal(session: Session, code: str | None, description: str) -> Refusal | None:
+    """Return what the console should say about a failed token request, if anything."""
+    credentials, form = clients.read_credentials(), request.form
+    client_id = credentials.claimed_id or ""
+    secret = credentials.basic.client_secret if credentials.basic else credentials.form_secret
+    match form.get("grant_type"), code:
+        case "client_credentials", "invalid_client" if secret:
+            return refusals.explain_secret(session, client_id, secret)
+        case "client_credentials", "invalid_client" if credentials.assertion:
+            return refusals.explain_assertion(session, client_id, credentials.assertion)
+        case "client_credentials", "invalid_scope":  # The client has authenticated by now.
+            return refusals.explain_invalid_scope(client_id, form.get("scope", ""), description)
+        case "refresh_token", "invalid_grant":
+            return refusals.explain_refresh_token(session, form.get("refresh_token", ""))
+    return None
 
 
 def _skip_saving_token(token: dict[str, Any], request: AuthlibRequest) -> None:

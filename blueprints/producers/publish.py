@@ -88,7 +88,7 @@ def _record_refusal(call: ApiRequest, error: errors.RestanteError) -> None:
         return
     header = call.http_request.headers.get("Idempotency-Key", "")
     key = getattr(call.body, "idempotency_key", None) or header
-    app_state().presence.record_refusal(call.principal.id, key, str(error))
+    app_state().presence.record_refused_publish(call.principal.id, key, str(error))
 
 
 PUBLISH_OPTIONS: dict[str, Any] = {

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection
 from functools import cache
 
-from sqlalchemy import func
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.grants import load_grants_by_principal
+from restante.accounts.grants import ALL_PROJECTS, load_grants_by_principal
 from restante.accounts.projects import load_projects
-from restante.auth.credentials import select_usable_credentials
+from restante.auth.credentials import select_all_usable_credentials, select_usable_credentials
+from restante.models.accounts import Client, ClientStatus, GrantedScope
 from restante.models.auth import GRANTED, Credential, Login
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.permissions.token_scopes import resolve_login_scopes
@@ -42,3 +44,36 @@ def load_claimable_projects(
     for agent_id, approved in session.execute(query):
         claimable[agent_id] |= resolve(approved, grants[agent_id])
     return claimable
+
+
+def load_unhindered_projects(session: Session, tenant_id: bytes) -> dict[bytes, set[bytes]]:
+    """Return the ids of projects in which a tenant's agents certainly may claim, by agent id.
+
+    One statement covers the usual agent, which is active, is not paused, and has a credential that
+    follows its grants. For any other, use `load_claimable_projects`.
+    """
+    projects = load_projects(session, tenant_id)
+    covered = {slug: {project.id} for slug, project in projects.items()}
+    covered[ALL_PROJECTS] = {project.id for project in projects.values()}
+    by_scope = {str(ProjectScope(slug, ScopeAction.CLAIM)): ids for slug, ids in covered.items()}
+    credential = (
+        select_all_usable_credentials(session)
+        .with_only_columns(Credential.credential_id)
+        .where(Credential.principal_id == Client.principal_id)
+        .where(func.coalesce(Login.scopes, GRANTED) == GRANTED)
+        .limit(1)
+    )
+    query = (
+        select(Client.principal_id, GrantedScope.scope)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")
+        .join_from(Client, GrantedScope, GrantedScope.principal_id == Client.principal_id)
+        .where(Client.tenant_id == tenant_id, Client.status == ClientStatus.ACTIVE)
+        .where(~Client.paused, ~Client.answered_by_people)
+        .where(credential.scalar_subquery().is_not(None))
+        .where(GrantedScope.scope.like(f"%:{ScopeAction.CLAIM}"))
+    )
+    found = defaultdict[bytes, set[bytes]](set)
+    for agent_id, scope in session.execute(query).all():
+        found[agent_id].update(by_scope.get(scope, ()))
+    return found

@@ -93,7 +93,12 @@ def list_credentials(
 
 def select_usable_credentials(session: Session, *agent_ids: bytes) -> Select[Credential]:
     """Select the agents' live credentials, except for logins that their device has lost."""
-    return _select_live(session, *agent_ids).where(Login.lost_at.is_(None))
+    return select_all_usable_credentials(session).where(Credential.principal_id.in_(agent_ids))
+
+
+def select_all_usable_credentials(session: Session) -> Select[Credential]:
+    """Select the usable credentials of all clients. The caller adds a condition on the client."""
+    return _select_all_live(session).where(Login.lost_at.is_(None))
 
 
 def read_credential(
@@ -271,9 +276,12 @@ def _get_credential(session: Session, client: Client, public_id: str) -> Credent
     )
 
 
-def _select_live(session: Session, *client_ids: bytes) -> Select[Credential]:
+def _select_live(session: Session, client_id: bytes) -> Select[Credential]:
+    return _select_all_live(session).where(Credential.principal_id == client_id)
+
+
+def _select_all_live(session: Session) -> Select[Credential]:
     return _select_credentials().where(
-        Credential.principal_id.in_(client_ids),
         Credential.revoked_at.is_(None),
         or_(Login.expires_at.is_(None), database_now(session) < Login.expires_at),
     )

@@ -94,6 +94,8 @@ class DenialRecorder:
         return tenant_id
 
 
+WRONG_CREDENTIALS = "client authentication failed"
+"""The audit reason for an unknown secret or key."""
 MAX_INVALID_GRANTS = 100
 """The limit on invalid refresh tokens and device codes, per IP address and minute."""
 MAX_DEVICE_LOGINS = 60

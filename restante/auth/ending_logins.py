@@ -16,11 +16,13 @@ from restante.storage.clock import database_now
 LOGIN_WARNING = timedelta(days=7)
 
 
-def list_ending_logins(session: Session, admin: AdminCaller, *, limit: int) -> list[Login]:
+def list_ending_logins(
+    session: Session, admin: AdminCaller, *, limit: int, agent_id: bytes | None = None
+) -> list[Login]:
     """Return up to `limit` logins of active agents that have ended or end within 7 days.
 
     The latest expiry comes first, so that old logins cannot hide a new problem. A login that was
-    revoked on purpose is left out.
+    revoked on purpose is left out. `agent_id` narrows the list to one agent.
 
     A login is left out if its device has logged in again and has not used it since. MCP clients
     abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
@@ -50,4 +52,6 @@ def list_ending_logins(session: Session, admin: AdminCaller, *, limit: int) -> l
         .limit(limit)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     )
+    if agent_id is not None:
+        query = query.where(Login.principal_id == agent_id)
     return list(session.scalars(query))

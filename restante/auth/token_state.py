@@ -25,6 +25,8 @@ from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.statements import CompiledStatement
 
+CREDENTIAL_REVOKED = "credential_revoked"
+TOKEN_REVOKED = "token_revoked"
 KEY_REMOVED = "key_removed"
 PRINCIPAL_GONE = "principal_gone"
 TENANT_SUSPENDED = "tenant_suspended"
@@ -113,9 +115,9 @@ class TokenLookup:
         if account is None or account.status != "active" or account.kind != claims.kind:
             return PRINCIPAL_GONE
         if not account.unrevoked or account.principal_id != claims.principal_id:
-            return "credential_revoked"
+            return CREDENTIAL_REVOKED
         if self._revocation in state.rows:
-            return "token_revoked"
+            return TOKEN_REVOKED
         return None if account.tenant_status == TenantStatus.ACTIVE else TENANT_SUSPENDED
 
     def list_granted_scopes(self, state: TokenState) -> list[Scope]:

@@ -27,7 +27,13 @@ from typing import Any, Protocol, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from restante.egress.addresses import Address, parse_address
-from restante.egress.errors import CallFailed, EgressRefused, FailureCause, TunnelRefused
+from restante.egress.errors import (
+    CallFailed,
+    CertificateExpired,
+    EgressRefused,
+    FailureCause,
+    TunnelRefused,
+)
 from restante.egress.url import MAX_HOST_LENGTH, Target, parse_host, parse_port
 from restante.semaphore import FairSemaphore, Owner
 
@@ -38,6 +44,7 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})(?:[ \r]|$)")
 
 KEEPALIVE_SECONDS = 60
 CHUNK_BYTES = 16 * 1024
+X509_V_ERR_CERT_HAS_EXPIRED = 10  # From OpenSSL's x509_vfy.h.
 MAX_CERTIFICATE_NAMES = 100
 StepResult = TypeVar("StepResult")
 
@@ -449,6 +456,8 @@ class _TlsConnection:
                 with suppress(CallFailed):
                     self._flush()  # Send the TLS alert that tells the peer why.
                 note = getattr(error, "verify_message", "") or str(error)
+                if getattr(error, "verify_code", None) == X509_V_ERR_CERT_HAS_EXPIRED:
+                    raise CertificateExpired(FailureCause.TLS, note) from None
                 raise CallFailed(FailureCause.TLS, note) from None
             else:
                 self._flush()

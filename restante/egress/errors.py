@@ -63,3 +63,7 @@ class CallFailed(RestanteError):
 
 class TunnelRefused(CallFailed):
     """The outbound request failed at the forward proxy."""
+
+
+class CertificateExpired(CallFailed):
+    """The outbound request failed, because the remote server's certificate has expired."""

@@ -35,6 +35,7 @@ from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.models.callbacks import Callback, CallbackResponse, CallbackSecret
 from restante.models.coordination import Assignment, MemoryEntry, Room, RoomPost
 from restante.models.inbox import (
+    AgentRefusal,
     ArchivedEvent,
     IdempotencyKey,
     Inbox,
@@ -344,6 +345,7 @@ _STEPS: dict[str, _Step] = {
     "memory": partial(_delete_rows, MemoryEntry.agent_id),
     "ordering_keys": partial(_delete_rows, OrderingKey.recipient_id),
     "supersede_keys": partial(_delete_rows, SupersedeKey.recipient_id),
+    "refusal": partial(_delete_rows, AgentRefusal.recipient_id),
     "outage": partial(_delete_rows, InboxOutage.recipient_id),
     "outbox_reports": partial(_delete_rows, OutboxReport.principal_id),
     "responses": _erase_saved_responses,

@@ -55,6 +55,7 @@ class NetworkCause(StrEnum):
     LOOKUP = "lookup"
     CONNECT = "connect"
     TLS = "tls"
+    TLS_EXPIRED = "tls_expired"
     TIMEOUT = "timeout"
     PROTOCOL = "protocol"
     SHUTDOWN = "shutdown"  # The server stopped while the request was open.

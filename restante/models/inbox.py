@@ -8,6 +8,7 @@ keys.
 from __future__ import annotations
 
 from datetime import datetime
+from enum import StrEnum, auto
 
 from sqlalchemy import (
     BigInteger,
@@ -21,7 +22,7 @@ from sqlalchemy import (
 from sqlalchemy.orm import Mapped, mapped_column
 
 from restante.models.base import Model
-from restante.models.types import Blob, Hash, Id, Number, ascii_text
+from restante.models.types import Blob, Hash, Id, Number, ascii_text, enum_text
 
 
 class InboxEvent(Model):
@@ -436,11 +437,43 @@ class Presence(Model):
     """
     requested_at: Mapped[datetime | None]
     polled_at: Mapped[datetime | None]
-    """Its last request to claim or settle."""
+    """Its last successful request to claim or settle. Unlike the others, this time is exact."""
     refused_at: Mapped[datetime | None]
     """A service's last refused publish, with its idempotency key and its error."""
     refused_key: Mapped[str | None] = mapped_column(String(500))
     refused_error: Mapped[str | None] = mapped_column(String(500))
+
+
+class RefusalCause(StrEnum):
+    """Why the server has refused an agent. Each cause has its own remedy."""
+
+    REVOKED_SECRET = auto()
+    REVOKED_KEY = auto()
+    REVOKED_TOKEN = auto()
+    ENDED_LOGIN = auto()
+    ASSERTION = auto()
+    UNSIGNED = auto()
+    CLOCK = auto()
+    SIGNATURE = auto()
+    SCOPE = auto()
+
+
+class AgentRefusal(Model):
+    """The last time that the server refused an agent. A later `Presence.polled_at` ends it."""
+
+    __tablename__ = "restante_agent_refusal"
+
+    recipient_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    tenant_id: Mapped[bytes] = mapped_column(Id)
+    refused_at: Mapped[datetime]
+    cause: Mapped[RefusalCause] = mapped_column(enum_text(RefusalCause, 24))
+    detail: Mapped[str] = mapped_column(String(500))
+    """The missing scopes or the server's error, or an empty string. It can quote the request."""
+
+    __table_args__ = (
+        # Lists a tenant's refused agents.
+        Index(None, "tenant_id"),
+    )
 
 
 class InboxOutage(Model):

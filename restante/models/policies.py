@@ -54,6 +54,7 @@ from restante.models.coordination import (
 )
 from restante.models.database import CommitMark, DatabaseEpoch
 from restante.models.inbox import (
+    AgentRefusal,
     ArchivedEvent,
     BlockedEvent,
     ClaimRecord,
@@ -213,6 +214,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     OrderingKey: Policy(_RECIPIENT, NotPruned("The counters of a key must never start again.")),
     BlockedEvent: Policy(_RECIPIENT, PrunedBy.RETENTION),
     InboxOutage: Policy(_RECIPIENT, _ONE_PER_AGENT),
+    AgentRefusal: Policy(_RECIPIENT, _ONE_PER_AGENT),
     Presence: Policy(_RECIPIENT, _ONE_PER_AGENT),
     IdempotencyKey: Policy(
         _CLIENT + _via(Source.source_id, "principal_id") + _via(Member.member_id, "principal_id"),

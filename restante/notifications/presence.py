@@ -1,21 +1,26 @@
-"""Record when agents and services were last seen. This is written in the background, as a best effort."""
+"""Record when agents and services were last seen, and when they were last refused.
+
+Requests only add to a buffer. A background job writes it, as a best effort. A refusal lasts until a
+later claim, and different processes may write the two in any order, so both keep their exact times.
+"""
 
 from __future__ import annotations
 
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import IntEnum
-from typing import Any, NamedTuple
+from functools import cache
+from typing import Any, Generic, NamedTuple, TypeVar
 
-from sqlalchemy import bindparam, case, func, select, update
+from sqlalchemy import ColumnElement, bindparam, case, select, update
 from sqlalchemy.dialects import mysql, sqlite
 from sqlalchemy.orm import Session
 
 from restante.ids import is_self_test
 from restante.models.accounts import Client
-from restante.models.inbox import Presence
+from restante.models.inbox import AgentRefusal, Presence, RefusalCause
 from restante.models.types import Instant
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
@@ -28,13 +33,14 @@ SLEEP_GAP = timedelta(minutes=12)
 """An agent without a request for this long has slept. An idle one reopens its stream every 10 minutes."""
 MAX_REFUSAL_CHARACTERS = 500
 
+T = TypeVar("T")
+
 
 class Activity(IntEnum):
     """How an agent was seen. Each value implies the lower ones."""
 
     STREAM = 0  # Its stream is open.
     REQUEST = 1
-    CLAIM = 2  # A request to claim or settle has succeeded.
 
 
 class RefusedPublish(NamedTuple):
@@ -44,46 +50,93 @@ class RefusedPublish(NamedTuple):
     error: str
 
 
+class Refusal(NamedTuple):
+    """Why the server has refused an agent. `detail` is as in `AgentRefusal`."""
+
+    agent_id: bytes
+    cause: RefusalCause
+    detail: str = ""
+
+
+class _Throttle(Generic[T]):
+    """Holds the latest value of each client, and lets one through every `WRITE_INTERVAL_SECONDS`."""
+
+    def __init__(self) -> None:
+        self.pending: dict[bytes, T] = {}
+        self._taken_at: dict[bytes, float] = {}
+
+    def take(self, now: float) -> dict[bytes, T]:
+        self._taken_at = {
+            id_: at for id_, at in self._taken_at.items() if at + WRITE_INTERVAL_SECONDS > now
+        }
+        due = [id_ for id_ in self.pending if id_ not in self._taken_at][:MAX_ROWS]
+        self._taken_at |= dict.fromkeys(due, now)
+        return {id_: self.pending.pop(id_) for id_ in due}
+
+
 class PresenceBuffer:
-    """The clients that this process has seen but not yet written to the database."""
+    """What this process has seen but not yet written. Each `take…` method removes up to `MAX_ROWS`."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen: dict[bytes, Activity] = {}
-        self._written: dict[bytes, float] = {}
-        self._refusals: dict[bytes, RefusedPublish] = {}
+        self._seen = _Throttle[Activity]()
+        self._claims = _Throttle[float]()
+        self._refusals = _Throttle[tuple[Refusal, float]]()
+        self._refused_publishes: dict[bytes, RefusedPublish] = {}
 
     def record(self, recipient_id: bytes, activity: Activity = Activity.REQUEST) -> None:
         """Record that the agent was seen."""
         if is_self_test(recipient_id):
             return
         with self._lock:
-            self._seen[recipient_id] = max(activity, self._seen.get(recipient_id, activity))
+            seen = self._seen.pending
+            seen[recipient_id] = max(activity, seen.get(recipient_id, activity))
 
-    def record_refusal(self, service_id: bytes, key: str, error: str) -> None:
+    def record_claim(self, agent_id: bytes) -> None:
+        """Record a successful request to claim or settle, which ends any refusal."""
+        if is_self_test(agent_id):
+            return
+        with self._lock:
+            self._claims.pending[agent_id] = time.monotonic()
+            self._refusals.pending.pop(agent_id, None)
+
+    def record_refusal(self, refusal: Refusal) -> None:
+        """Record that the server has refused an agent, in place of any earlier refusal."""
+        if is_self_test(refusal.agent_id):
+            return
+        with self._lock:
+            self._refusals.pending[refusal.agent_id] = refusal, time.monotonic()
+
+    def record_refused_publish(self, service_id: bytes, key: str, error: str) -> None:
         """Record a service's refused publish, in place of any earlier one."""
         if is_self_test(service_id):
             return
         with self._lock:
-            self._refusals[service_id] = RefusedPublish(_fit_column(key), _fit_column(error))
-
-    def take_refusals(self) -> dict[bytes, RefusedPublish]:
-        """Remove and return the last refused publishes of up to `MAX_ROWS` services."""
-        with self._lock:
-            return {id_: self._refusals.pop(id_) for id_ in list(self._refusals)[:MAX_ROWS]}
+            self._refused_publishes[service_id] = RefusedPublish(
+                _fit_column(key), _fit_column(error)
+            )
 
     def take(self) -> dict[bytes, Activity]:
-        """Remove and return up to `MAX_ROWS` due agents, each with its highest activity."""
-        now = self._clock()
+        """Return the agents that were seen, each with its highest activity."""
         with self._lock:
-            self._written = {
-                r: at for r, at in self._written.items() if at + WRITE_INTERVAL_SECONDS > now
-            }
-            due = [r for r in self._seen if r not in self._written][:MAX_ROWS]
-            for recipient_id in due:
-                self._written[recipient_id] = now
-            return {recipient_id: self._seen.pop(recipient_id) for recipient_id in due}
+            return self._seen.take(self._clock())
+
+    def take_claims(self) -> dict[bytes, float]:
+        """Return the monotonic time of each agent's last claim."""
+        with self._lock:
+            return self._claims.take(self._clock())
+
+    def take_refusals(self) -> dict[Refusal, float]:
+        """Return the agents' last refusals with their monotonic times."""
+        with self._lock:
+            return dict(self._refusals.take(self._clock()).values())
+
+    def take_refused_publishes(self) -> dict[bytes, RefusedPublish]:
+        """Return the last refused publish of each service."""
+        with self._lock:
+            pending = self._refused_publishes
+            return {id_: pending.pop(id_) for id_ in list(pending)[:MAX_ROWS]}
 
 
 def write_presence(
@@ -97,21 +150,33 @@ def write_presence(
     values = {"recipients": sorted(recipient_ids), "now": now, "slept_by": now - SLEEP_GAP}
     if change_rows(session, statement, values) == len(recipient_ids):
         return
-    clients = select(Client.principal_id, Client.tenant_id).where(
-        Client.principal_id.in_(recipient_ids)
+    row = {"last_seen_at": now} | dict.fromkeys(
+        ("woke_at", "requested_at"), now if activity else None
     )
-    tenants = {row.principal_id: row.tenant_id for row in session.execute(clients)}
-    rows = [
-        {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
-        | dict.fromkeys(("woke_at", "requested_at"), now if activity else None)
-        | {"polled_at": now if activity is Activity.CLAIM else None}
-        for recipient_id in sorted(tenants)
-    ]
-    if rows:
-        session.execute(_upsert(session.connection().dialect.name), rows)
+    _upsert_if_later(session, Presence, dict.fromkeys(recipient_ids, row), "last_seen_at")
 
 
-def write_refusals(session: Session, refusals: Mapping[bytes, RefusedPublish]) -> None:
+def write_claims(session: Session, times: Mapping[bytes, float]) -> None:
+    """Advance `polled_at` of these agents to the given monotonic times."""
+    to_datetime = _build_time_converter(session)
+    rows = {
+        agent_id: dict.fromkeys(("last_seen_at", "polled_at"), to_datetime(at))
+        for agent_id, at in times.items()
+    }
+    _upsert_if_later(session, Presence, rows, "polled_at")
+
+
+def write_refusals(session: Session, times: Mapping[Refusal, float]) -> None:
+    """Store refusals with their monotonic times. A refused agent does not count as seen."""
+    to_datetime = _build_time_converter(session)
+    rows = {
+        agent_id: {"refused_at": to_datetime(at), "cause": cause, "detail": _fit_column(detail)}
+        for (agent_id, cause, detail), at in times.items()
+    }
+    _upsert_if_later(session, AgentRefusal, rows, "refused_at", "cause", "detail")
+
+
+def write_refused_publishes(session: Session, refusals: Mapping[bytes, RefusedPublish]) -> None:
     """Store the last refused publish of these services, which also counts as a request."""
     write_presence(session, list(refusals))
     now = database_now(session)
@@ -125,19 +190,46 @@ def _fit_column(text: str) -> str:
     return text[:MAX_REFUSAL_CHARACTERS].encode(errors="replace").decode()
 
 
-def _upsert(dialect: str) -> Any:
+def _build_time_converter(session: Session) -> Callable[[float], datetime]:
+    """Return a function that converts a monotonic time to the database's clock."""
+    now, monotonic_now = database_now(session), time.monotonic()
+    return lambda at: now - timedelta(seconds=monotonic_now - at)
+
+
+def _upsert_if_later(
+    session: Session,
+    model: type[Presence | AgentRefusal],
+    rows: Mapping[bytes, Mapping[str, Any]],
+    time_column: str,
+    *other_columns: str,
+) -> None:
+    """Insert a row for each client. In an existing row with an earlier time, update the named columns."""
+    clients = select(Client.principal_id, Client.tenant_id).where(Client.principal_id.in_(rows))
+    values = [
+        {"recipient_id": client_id, "tenant_id": tenant_id, **rows[client_id]}
+        for client_id, tenant_id in sorted(session.execute(clients))
+    ]
+    if values:
+        dialect = session.connection().dialect.name
+        session.execute(_build_upsert(dialect, model, time_column, other_columns), values)
+
+
+@cache
+def _build_upsert(
+    dialect: str, model: Any, time_column: str, other_columns: tuple[str, ...]
+) -> Any:
+    def list_updates(new: Any) -> list[tuple[str, ColumnElement[Any]]]:
+        old = model.__table__.c
+        is_outdated = old[time_column] >= new[time_column]
+        names = (*other_columns, time_column)  # MySQL assigns in order, so the time comes last.
+        return [(name, case((is_outdated, old[name]), else_=new[name])) for name in names]
+
     if dialect == "sqlite":
-        statement = sqlite.insert(Presence)
-        return statement.on_conflict_do_update(
-            index_elements=["recipient_id"], set_=_conflict_updates(statement.excluded, func.max)
-        )
-    insert = mysql.insert(Presence)
-    return insert.on_duplicate_key_update(_conflict_updates(insert.inserted, func.greatest))
-
-
-def _conflict_updates(new: Any, greatest: Any) -> dict[str, Any]:
-    latest = greatest(Presence.last_seen_at, new.last_seen_at)
-    return {"last_seen_at": latest}
+        statement = sqlite.insert(model)
+        updates = dict(list_updates(statement.excluded))
+        return statement.on_conflict_do_update(index_elements=["recipient_id"], set_=updates)
+    insert = mysql.insert(model)
+    return insert.on_duplicate_key_update(list_updates(insert.inserted))
 
 
 _NOW, _LAST = bindparam("now", type_=Instant), Presence.last_seen_at
@@ -158,5 +250,4 @@ _REQUESTED = (  # In MySQL, an assignment sees the results of earlier ones.
 _UPDATES = {
     Activity.STREAM: _UPDATE.values(last_seen_at=_LATEST),
     Activity.REQUEST: _UPDATE.ordered_values(*_REQUESTED),
-    Activity.CLAIM: _UPDATE.ordered_values(*_REQUESTED, ("polled_at", _LATEST)),
 }

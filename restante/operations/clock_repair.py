@@ -24,6 +24,7 @@ from restante.models.callbacks import Callback, CallbackChallenge
 from restante.models.coordination import Assignment
 from restante.models.database import CommitMark
 from restante.models.inbox import (
+    AgentRefusal,
     EventHistory,
     InboxEvent,
     InboxOutage,
@@ -58,6 +59,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     MemberSession.seen_at: 0,
     MemberSession.sudo_at: 0,
     OutboxReport.running_at: 0,
+    AgentRefusal.refused_at: 0,
     Presence.last_seen_at: 0,
     Presence.polled_at: 0,
     Presence.requested_at: 0,

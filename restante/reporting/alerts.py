@@ -1,7 +1,7 @@
 """Find the problems that a tenant's members should look at first.
 
-These are causes of quarantine, refused webhooks, schedules that paused themselves, long outages,
-ending logins, a full disk, and inboxes that are nearly full, growing, stalled or unattended.
+These are causes of quarantine, refused agents and webhooks, schedules that paused themselves, long
+outages, ending logins, a full disk, and inboxes that are nearly full, growing, stalled or unattended.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import load_agents
 from restante.accounts.projects import load_projects
-from restante.auth.access import load_claimable_projects
+from restante.auth.access import load_claimable_projects, load_unhindered_projects
 from restante.auth.ending_logins import list_ending_logins
 from restante.bulk.remaining import list_stopped_jobs
 from restante.callbacks import callbacks
@@ -210,6 +210,7 @@ class Alerts:
         away: The inboxes whose agent is offline, and whose events have waited for long or
             expire soon.
         first_expiry_at: When the first event in those inboxes expires, if that is soon.
+        refused: Those with pending events whose agent the server refuses.
         paused: Those with pending events whose agent is paused.
         without_access: Those with pending events that nobody may claim or answer.
         unclaimed: Those whose agent is connected, and has left an event unclaimed for an hour.
@@ -239,6 +240,7 @@ class Alerts:
     covers_all_inboxes: bool
     away: Sequence[inbox_reports.InboxOverview]
     first_expiry_at: datetime | None
+    refused: Sequence[inbox_reports.InboxOverview]
     paused: Sequence[inbox_reports.InboxOverview]
     without_access: Sequence[inbox_reports.InboxOverview]
     unclaimed: Sequence[inbox_reports.InboxOverview]
@@ -290,6 +292,7 @@ def load_alerts(
     depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
     ids = [depth.recipient_id for depth in depths]
     held_ids = _load_held_ids(session, admin.tenant_id, depths, now, snapshot)
+    held_ids = held_ids | _load_refused_ids(session, admin.tenant_id, depths)
     others = [agent_id for agent_id in ids[MAX_INBOXES:] if agent_id in held_ids]
     agents = load_agents(session, admin.tenant_id, ids[:MAX_INBOXES] + others)
     current = depths if snapshot is None else None  # A snapshot may lack the latest completions.
@@ -298,7 +301,8 @@ def load_alerts(
     not_removed = [item for item in checked if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
-    held = partial(_narrow, waiting, list_waits(session, admin.tenant_id, waiting))
+    accepted = [item for item in waiting if not item.refusal]
+    held = partial(_narrow, accepted, list_waits(session, admin.tenant_id, accepted))
     claimable = held(WaitReason.AGENT)
     overdue = [item for item in claimable if now - not_null(item.oldest_pending_at) >= LONG_WAIT]
     offline = [item for item in claimable if not item.can_claim(now)]
@@ -322,6 +326,7 @@ def load_alerts(
         ended_logins=[login for login in logins if login.has_ended(now)],
         low_disk=find_low_disk(session.connection().engine),
         stalled=list_stalled_events(session, admin, not_removed),
+        refused=[item for item in waiting if item.refusal],
         paused=[item for item in active if item.agent.paused],
         without_access=held(WaitReason.ACCESS),
         refusing_sources=list_refusing_sources(session, admin, limit=MAX_PRODUCERS),
@@ -336,6 +341,15 @@ def load_alerts(
         to_approve=review(status=CallbackStatus.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,
     )
+
+
+def _load_refused_ids(
+    session: Session, tenant_id: bytes, depths: Sequence[InboxDepth]
+) -> set[bytes]:
+    """Return the ids of up to MAX_INBOXES refused agents that have pending events."""
+    refused = inbox_reports.list_refused_ids(session, tenant_id)
+    found = [d.recipient_id for d in depths if d.recipient_id in refused and d.total.pending]
+    return set(found[:MAX_INBOXES])
 
 
 def _load_held_ids(
@@ -368,34 +382,55 @@ def _list_held_agents(
 
     Explaining the waits of every inbox would be too slow, so a few queries narrow them down first.
     """
-    pending = [depth for depth in depths if depth.total.pending]
+    pending = [depth for depth in depths if depth.pending_groups]
     if not pending:
         return []
+    queues = {
+        depth.recipient_id: {
+            g.project_id for g in depth.pending_groups if g.state == State.CLAIMABLE
+        }
+        for depth in pending
+    }
+    obstacles = _load_obstacles(session, tenant_id, queues)
     values = {"tenant": tenant_id, "after": AT_ONCE, "until": now + EXPIRY_WARNING}
     with_timers = set(session.scalars(_WITH_NEAR_TIMERS, values))
-    by_cause = defaultdict[str, list[bytes]](list)
-    for start in range(0, len(pending), INBOXES_PER_BATCH):
-        batch = {depth.recipient_id: depth for depth in pending[start : start + INBOXES_PER_BATCH]}
-        agents = {row.principal_id: row for row in session.execute(_AGENTS, {"ids": list(batch)})}
-        queues = {
-            agent_id: {g.project_id for g in depth.pending_groups if g.state == State.CLAIMABLE}
-            for agent_id, depth in batch.items()
-            if agent_id in agents
-        }
+    by_cause = defaultdict[str | None, list[bytes]](list)
+    for depth in pending:
+        agent_id = depth.recipient_id
+        if agent_id in obstacles:
+            by_cause[obstacles[agent_id]].append(agent_id)
+        elif queues[agent_id] and agent_id in with_timers:
+            by_cause["expiring"].append(agent_id)
+        elif queues[agent_id] and now - (depth.total.oldest_at or now) >= LONG_WAIT:
+            by_cause["overdue"].append(agent_id)
+    return [id_ for cause, found in by_cause.items() if cause for id_ in found[:MAX_INBOXES]]
+
+
+def _load_obstacles(
+    session: Session, tenant_id: bytes, queues: Mapping[bytes, set[bytes]]
+) -> dict[bytes, str | None]:
+    """Return why no worker can claim an agent's `queues` (project ids), for the agents where none can.
+
+    The cause is None if that is no problem, because the agent is removed or people answer for it.
+    """
+    unhindered = load_unhindered_projects(session, tenant_id)
+    unusual = [id_ for id_ in queues if id_ not in unhindered or queues[id_] - unhindered[id_]]
+    obstacles: dict[bytes, str | None] = dict.fromkeys(unusual)
+    for start in range(0, len(unusual), INBOXES_PER_BATCH):
+        rows = session.execute(_AGENTS, {"ids": unusual[start : start + INBOXES_PER_BATCH]})
+        agents = {row.principal_id: row for row in rows}
         claiming_ids = [agent_id for agent_id, agent in agents.items() if agent.may_claim]
-        denied = _list_denied(session, tenant_id, queues, claiming_ids)
-        for agent_id, project_ids in queues.items():
-            agent = agents[agent_id]
+        denied = _list_denied(
+            session, tenant_id, {id_: queues[id_] for id_ in agents}, claiming_ids
+        )
+        for agent_id, agent in agents.items():
             if agent_id in denied:
-                by_cause["unanswerable" if agent.answered_by_people else "access"].append(agent_id)
+                obstacles[agent_id] = "unanswerable" if agent.answered_by_people else "access"
             elif agent.paused:
-                by_cause["paused"].append(agent_id)
-            elif project_ids and not agent.answered_by_people:
-                if agent_id in with_timers:
-                    by_cause["expiring"].append(agent_id)
-                elif now - (batch[agent_id].total.oldest_at or now) >= LONG_WAIT:
-                    by_cause["overdue"].append(agent_id)
-    return [agent_id for found in by_cause.values() for agent_id in found[:MAX_INBOXES]]
+                obstacles[agent_id] = "paused"
+            elif not agent.answered_by_people:
+                del obstacles[agent_id]
+    return obstacles
 
 
 def _list_denied(

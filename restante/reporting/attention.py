@@ -65,6 +65,9 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         lambda a: a.low_disk and [a.low_disk],
         lambda _: ("", None),
     ),
+    "refused": AlertKind(
+        "Refused by the server", lambda a: a.refused, _identify_agent, Urgency.is_refusal_due
+    ),
     "cause": AlertKind(
         "Events quarantined", lambda a: a.causes, _identify_cause, Urgency.is_cause_due
     ),

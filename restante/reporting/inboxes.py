@@ -18,6 +18,7 @@ from sqlalchemy import (
     Select,
     and_,
     bindparam,
+    case,
     exists,
     func,
     not_,
@@ -41,14 +42,16 @@ from restante.inbox.state.capacity import select_inbox_limit
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackMode
 from restante.models.inbox import (
+    AgentRefusal,
     Inbox,
     InboxEvent,
     InboxOutage,
     LeaseEntry,
     Presence,
     QueueEntry,
+    RefusalCause,
     ScheduledEvent,
 )
 from restante.models.notifications import Node, OpenStream
@@ -63,10 +66,21 @@ from restante.storage.repeated_select import RepeatedSelect, Values
 
 INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
-"""The console shows an agent as polling for this long after a claim, and then as offline.
+"""Filters and alerts count an agent without a stream as online for this long after a claim.
 
 The API's presence waits longer, because it also decides where work is routed.
 """
+IDLE_REFUSAL_LIFETIME = timedelta(days=1)
+"""How long a refusal is shown while no event waits. An agent that only publishes never ends one."""
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentRefusal:
+    """A refusal after which the agent has not claimed. The fields are those of `AgentRefusal`."""
+
+    refused_at: datetime
+    cause: RefusalCause
+    detail: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +103,8 @@ class InboxOverview:
         counts: The events in each unfinished status, up to INBOX_COUNT_CAP + 1.
         pending_groups: They cover at least the pending events in `counts`.
         outage: The outage that holds up the events, unless the agent is paused or not active.
+        refusal: Why the server refuses the agent, unless the agent is not active.
+        last_seen_at: The agent's last request, or the last event that its callback has accepted.
     """
 
     agent: Client
@@ -99,23 +115,16 @@ class InboxOverview:
     pending_groups: Sequence[PendingGroup]
     oldest_pending_at: datetime | None
     outage: Outage | None
-
-    def was_just_seen(self, now: datetime) -> bool:
-        """Return whether the agent has made any request within `ONLINE_WINDOW`."""
-        return self.agent.last_seen_at is not None and now - self.agent.last_seen_at < ONLINE_WINDOW
-
-    def is_polling(self, now: datetime) -> bool:
-        """Return whether the agent has claimed or settled within `ONLINE_WINDOW`."""
-        seen_at = self.agent.polled_at
-        return seen_at is not None and now - seen_at < ONLINE_WINDOW
+    refusal: CurrentRefusal | None
+    last_seen_at: datetime | None
 
     def can_claim(self, now: datetime) -> bool:
-        """Return whether the agent is online, and is not paused, disabled or in an outage."""
+        """Return whether the agent is online, and is not paused, disabled, refused or in an outage."""
         agent = self.agent
-        is_online = bool(self.streams) or self.has_callback or self.is_polling(now)
-        return (
-            is_online and agent.status is ClientStatus.ACTIVE and not (agent.paused or self.outage)
-        )
+        if agent.status is not ClientStatus.ACTIVE or agent.paused or self.refusal or self.outage:
+            return False
+        has_just_claimed = agent.polled_at is not None and now - agent.polled_at < ONLINE_WINDOW
+        return bool(self.streams) or self.has_callback or has_just_claimed
 
 
 def read_inbox(session: Session, admin: AdminCaller, public_id: str) -> InboxOverview:
@@ -195,6 +204,40 @@ def _build_overview(
         pending_groups=groups,
         oldest_pending_at=min(filter(None, (group.oldest_at for group in groups)), default=None),
         outage=Outage(row.started_at, row.reported_at, row.reason) if in_outage else None,
+        refusal=_find_refusal(agent, row, now, has_work=bool(has_work)),
+        last_seen_at=max(filter(None, (agent.last_seen_at, row.delivered_at)), default=None),
+    )
+
+
+def _find_refusal(
+    agent: Client, row: Any, now: datetime, *, has_work: bool
+) -> CurrentRefusal | None:
+    if row.refused_at is None or agent.status is not ClientStatus.ACTIVE:
+        return None
+    if not has_work and now - row.refused_at > IDLE_REFUSAL_LIFETIME:
+        return None
+    return CurrentRefusal(row.refused_at, row.cause, row.detail)
+
+
+def list_refused_ids(session: Session, tenant_id: bytes) -> set[bytes]:
+    """Return the ids of a tenant's active agents that have not claimed since they were refused."""
+    query = (
+        select(AgentRefusal.recipient_id)
+        .filter_by(tenant_id=tenant_id)
+        .join(Client, Client.principal_id == AgentRefusal.recipient_id)
+    )
+    return set(
+        session.scalars(query.where(Client.status == ClientStatus.ACTIVE, _REFUSAL_IS_CURRENT))
+    )
+
+
+def _select_delivered_at(agent_id: Any) -> ColumnElement[Any]:
+    """Select when a callback of the agent last accepted an event, which the server claimed for it."""
+    return (
+        select(func.max(Callback.delivered_at))
+        .where(Callback.agent_id == agent_id, Callback.mode == CallbackMode.DELIVER)
+        .correlate_except(Callback)
+        .scalar_subquery()
     )
 
 
@@ -241,12 +284,28 @@ _FIRST_PENDING = RepeatedSelect(
         (InboxEvent.recipient_id == _RECIPIENT) & (InboxEvent.sequence_number == _GROUPS.c.number),
     )
 )
+_POLLED_AT = (
+    select(Presence.polled_at)
+    .where(Presence.recipient_id == AgentRefusal.recipient_id)
+    .correlate_except(Presence)
+    .scalar_subquery()
+)
+_REFUSAL_IS_CURRENT = and_(
+    *(
+        AgentRefusal.refused_at >= func.coalesce(claimed_at, AgentRefusal.refused_at)
+        for claimed_at in (_POLLED_AT, _select_delivered_at(AgentRefusal.recipient_id))
+    )
+)
 _OVERVIEW = RepeatedSelect(
     select(
         Inbox.tenant_id,
         InboxOutage.started_at,
         InboxOutage.reported_at,
         InboxOutage.reason,
+        case((_REFUSAL_IS_CURRENT, AgentRefusal.refused_at)).label("refused_at"),
+        AgentRefusal.cause,
+        AgentRefusal.detail,
+        _select_delivered_at(_RECIPIENT).label("delivered_at"),
         _count(_SCHEDULED.where(ScheduledEvent.due_at.is_not(None))).label("scheduled"),
         _count(select(LeaseEntry.due_at).filter_by(recipient_id=_RECIPIENT)).label("claimed"),
         _count(select_in_states(State.QUARANTINED).where(_IS_INBOX)).label("quarantined"),
@@ -259,6 +318,7 @@ _OVERVIEW = RepeatedSelect(
         .label("callback_status"),
     )
     .outerjoin_from(Inbox, InboxOutage, InboxOutage.recipient_id == Inbox.recipient_id)
+    .outerjoin(AgentRefusal, AgentRefusal.recipient_id == Inbox.recipient_id)
     .where(_IS_INBOX)
 )
 
@@ -367,7 +427,8 @@ def list_inboxes(
     if project:
         query = query.where(has_grant([project], list(ScopeAction)))
     if sort_by is InboxSort.SEEN:
-        seen_at = Presence.last_seen_at
+        own, delivered = Presence.last_seen_at, _select_delivered_at(Client.principal_id)
+        seen_at = case((own > delivered, own), else_=func.coalesce(delivered, own))
         query = query.order_by(seen_at.is_(None), seen_at if reverse else seen_at.desc())
     query = query.order_by(
         Client.name.desc() if sort_by is InboxSort.NAME and reverse else Client.name

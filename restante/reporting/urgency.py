@@ -34,7 +34,7 @@ RESUME_TIME = timedelta(minutes=3)
 PRESENCE_LAG = timedelta(minutes=1)
 """How long after a request the agent's presence may be written."""
 RESTART_TIME = timedelta(minutes=5)
-"""A deployment or a reboot interrupts an outbox relay for less than this."""
+"""A deployment or a reboot interrupts a worker or an outbox relay for less than this."""
 
 
 class Urgency:
@@ -55,6 +55,10 @@ class Urgency:
         """Return whether an agent is disabled, or has had the time to be set up."""
         waited = self._now - not_null(inbox.oldest_pending_at)
         return inbox.agent.status is ClientStatus.DISABLED or waited >= LONG_WAIT
+
+    def is_refusal_due(self, inbox: InboxOverview) -> bool:
+        """Return whether an event has waited for longer than a restart with a new secret takes."""
+        return self._now - not_null(inbox.oldest_pending_at) >= RESTART_TIME
 
     def is_unclaimed_due(self, inbox: InboxOverview) -> bool:
         """Return whether an agent is idle, although an event has waited while it was awake."""

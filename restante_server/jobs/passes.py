@@ -20,7 +20,13 @@ from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
 from restante.inbox.state.timers import due_inboxes, run_due
 from restante.notifications.notify import InboxSignal
-from restante.notifications.presence import PresenceBuffer, write_presence, write_refusals
+from restante.notifications.presence import (
+    PresenceBuffer,
+    write_claims,
+    write_presence,
+    write_refusals,
+    write_refused_publishes,
+)
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import epochs
 from restante.sources.refusals import RefusalCounter
@@ -176,13 +182,17 @@ def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
 
 
 def save_presence(job: Job, presence: PresenceBuffer) -> JobResult:
-    """Write the last-seen times and refused publishes that this process has collected."""
+    """Write the last-seen times and the refusals that this process has collected."""
     seen = presence.take()
     for activity in set(seen.values()):
         agent_ids = [agent_id for agent_id in seen if seen[agent_id] == activity]
         job.database.run(partial(write_presence, recipient_ids=agent_ids, activity=activity))
+    if claims := presence.take_claims():
+        job.database.run(partial(write_claims, times=claims))
     if refusals := presence.take_refusals():
-        job.database.run(partial(write_refusals, refusals=refusals))
+        job.database.run(partial(write_refusals, times=refusals))
+    if publishes := presence.take_refused_publishes():
+        job.database.run(partial(write_refused_publishes, refusals=publishes))
     return {"seen": len(seen)}
 
 

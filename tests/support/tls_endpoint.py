@@ -6,6 +6,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import ThreadingTCPServer
@@ -32,13 +33,18 @@ class TLSEndpoint:
         self.port, self.certificate = free_port(), folder / "endpoint.pem"
         self.extra_hosts = [f"127.0.0.{2 + number}" for number in range(extra_hosts)]
         hosts = ["localhost", *self.extra_hosts]
-        authority, authority_file = trustme.CA(), folder / "authority.pem"
-        authority.cert_pem.write_to_path(authority_file)
-        authority.issue_cert(*hosts).private_key_and_cert_chain_pem.write_to_path(self.certificate)
+        self._authority, authority_file = trustme.CA(), folder / "authority.pem"
+        self._authority.cert_pem.write_to_path(authority_file)
+        self.issue_certificate()
         self.settings = {
             "RESTANTE_EGRESS_ALLOW": ",".join(f"{host}:{self.port}" for host in hosts),
             "RESTANTE_EGRESS_CA_FILE": str(authority_file),
         }
+
+    def issue_certificate(self, not_after: datetime | None = None) -> None:
+        """Write the certificate that servers use from their next start."""
+        issued = self._authority.issue_cert("localhost", *self.extra_hosts, not_after=not_after)
+        issued.private_key_and_cert_chain_pem.write_to_path(self.certificate)
 
     def start_server(self, host: str, port: int, respond: Respond) -> ThreadingTCPServer:
         """Serve HTTP/1.1 with keep-alive and a thread per connection, in the background."""

@@ -56,8 +56,13 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
     NetworkCause.TLS: CauseText(
         "TLS failed",
         "failed with a TLS error",
-        "Check that the certificate has not expired, matches the host name and includes its "
-        "intermediate certificates.",
+        "Check that the certificate matches the host name and includes its intermediate "
+        "certificates.",
+    ),
+    NetworkCause.TLS_EXPIRED: CauseText(
+        "Certificate expired",
+        "failed because the certificate has expired",
+        "Renew the endpoint's TLS certificate, and reload its web server.",
     ),
     NetworkCause.TIMEOUT: CauseText(
         "Timed out",
@@ -146,6 +151,18 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
         case _:
             text = _FIXED_TEXTS[health.condition]
     return HealthLine(*_STYLES[health.condition], text)
+
+
+def describe_remedy(health: Health) -> str:
+    """Return what to check for a callback that is failing or has failed its challenge."""
+    if health.callback.challenge_reason == "signature":
+        return (
+            "Set RESTANTE_CALLBACK_SECRET at the endpoint to the callback's secret, or register the "
+            "callback again with the endpoint's secret."
+        )
+    if health.callback.challenge_reason not in (None, *_CHALLENGE_SUMMARIES):
+        return CAUSES[health.challenge_cause].advice
+    return explain_result(health.failures[0]) if health.failures else "Check the endpoint's log."
 
 
 def _describe_challenge(health: Health) -> str:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from operator import attrgetter, methodcaller
 
 from flask import request
@@ -18,21 +17,9 @@ from blueprints.console.common.filters import format_seconds
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.user import current_user
 from restante.accounts.projects import load_projects
-from restante.lifecycle import Status
-from restante.models.accounts import ClientStatus
 from restante.reporting.inboxes import InboxOverview
 from restante.reporting.stats import series as time_series
 from restante.reporting.stats.counters import ActivityCounts
-from restante.reporting.stats.drain import (
-    WINDOW,
-    DrainEstimate,
-    Trend,
-    count_recently_quarantined,
-    estimate_drain,
-)
-from restante.reporting.stats.slots import MINUTE
-from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE
-from restante.storage.clock import database_now
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +77,6 @@ class ChartSet:
     Attributes:
         query: The `range` and `project` that the URL selects. Either may be None.
         projects: The slugs of the projects to choose from.
-        obstacle: Why the agent cannot drain its backlog, such as "Agent offline", or "".
     """
 
     scope: time_series.HistoryScope
@@ -99,9 +85,6 @@ class ChartSet:
     range_name: str
     points: Sequence[time_series.ChartPoint]
     charts: Mapping[str, Chart]
-    drain: DrainEstimate
-    recently_quarantined: int
-    obstacle: str
 
     ranges = time_series.RANGES
 
@@ -135,7 +118,7 @@ def load_charts(
     Raises:
         InvalidInput: The range or the project does not exist.
     """
-    admin, now = current_user.admin, database_now(session)
+    admin = current_user.admin
     projects = load_projects(session, admin.tenant_id) if filtered else {}
     range_name = _read_choice("range", list(time_series.RANGES)) if filtered else None
     slug = _read_choice("project", sorted(projects)) if filtered else None
@@ -145,14 +128,6 @@ def load_charts(
     )
     range_name = range_name or time_series.choose_range(session, admin, scope)
     points = time_series.load_series(session, admin, time_series.RANGES[range_name], scope)
-    recent = time_series.read_slots(session, admin, scope, MINUTE, now - MAX_SAMPLE_AGE - WINDOW)
-    drain, obstacle = estimate_drain(recent, now), ""
-    # The live counts are newer than the last sample, but they are not split by project.
-    if inbox is not None and not (inbox.counts[Status.PENDING] or inbox.counts[Status.CLAIMED]):
-        drain = DrainEstimate(Trend.EMPTY)
-    elif inbox is not None and (slug is None or drain.trend is not Trend.EMPTY):
-        drain = DrainEstimate(Trend.UNKNOWN) if drain.trend is Trend.EMPTY else drain
-        obstacle = describe_obstacle(inbox, now)
     return ChartSet(
         scope=scope,
         query=query,
@@ -160,26 +135,7 @@ def load_charts(
         range_name=range_name,
         points=points,
         charts=build_charts(points),
-        drain=drain,
-        recently_quarantined=count_recently_quarantined(recent),
-        obstacle=obstacle,
     )
-
-
-def describe_obstacle(inbox: InboxOverview, now: datetime) -> str:
-    """Return why an agent cannot work on its pending events now, or an empty string if it can."""
-    agent = inbox.agent
-    if not inbox.counts[Status.PENDING]:
-        return ""
-    if agent.status is not ClientStatus.ACTIVE:
-        return f"Agent {agent.status}"
-    if agent.paused:
-        return "Inbox paused"
-    if inbox.outage:
-        return "Waiting out an outage"
-    if agent.throttle.blocked_until(now):
-        return "Agent throttled"
-    return "" if inbox.can_claim(now) or agent.answered_by_people else "Agent offline"
 
 
 def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:

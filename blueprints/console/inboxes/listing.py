@@ -28,6 +28,7 @@ from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
+from restante.reporting.inbox_problems import load_problems
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import list_waits
@@ -120,6 +121,7 @@ def show(session: Session, agent_id: str) -> Response:
         rows=rows,
         page_token=token,
         retrying=retrying,
+        problems=load_problems(session, admin, inbox),
         waits=[load_details(session, admin.tenant_id, wait) for wait in waits],
         failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
     )
@@ -170,13 +172,12 @@ class Column(NamedTuple):
 
 COLUMNS = (
     Column("Agent", inboxes.InboxSort.NAME, is_number=False),
-    Column("Status", is_number=False),
+    Column("Status", inboxes.InboxSort.SEEN, is_number=False),
     Column("Waiting for", is_number=False),
     Column("Pending", inboxes.InboxSort.PENDING, descending=True),
     Column("Oldest pending", inboxes.InboxSort.OLDEST, descending=True),
     Column("In progress", inboxes.InboxSort.CLAIMED, descending=True),
     Column("Quarantined", inboxes.InboxSort.QUARANTINED, descending=True),
-    Column("Last seen", inboxes.InboxSort.SEEN),
     Column("Projects", is_number=False),
 )
 

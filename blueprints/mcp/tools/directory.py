@@ -11,7 +11,12 @@ from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
 from blueprints.mcp.tools.untrusted import Untrusted
 
-_PRESENCE = {"stream": "connected", "poll": "polling", "callback": "callback", "away": "offline"}
+_PRESENCE = {
+    "stream": "connected",
+    "poll": "seen recently",
+    "callback": "callback",
+    "away": "offline",
+}
 
 
 def agents(

@@ -92,6 +92,12 @@ def authenticate_by_assertion(
     return AuthenticatedClient(signer.principal_id, signer.tenant_id, kind, signer.credential_id)
 
 
+def find_assertion_signer(assertion: str, keys: Sequence[Any]) -> Any | None:
+    """Return the row of `keys` that has signed an assertion, or None. The claims are not checked."""
+    parsed = _parse_assertion(assertion)
+    return None if parsed is None else _find_signer(parsed, keys)
+
+
 def accept_claims(
     session: Session,
     signer_id: bytes,

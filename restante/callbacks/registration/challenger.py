@@ -29,7 +29,7 @@ from restante.callbacks.challenge import (
 from restante.callbacks.registration import approval, host_limit, manage, refusals
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
-from restante.egress.errors import CallFailed, EgressRefused
+from restante.egress.errors import CallFailed, CertificateExpired, EgressRefused
 from restante.egress.policy import Policy, Purpose, check_url
 from restante.egress.url import parse_url
 from restante.errors import ChallengeFailed, IdempotencyInFlight, RateLimited
@@ -310,6 +310,8 @@ def classify_egress_error(error: EgressRefused | CallFailed) -> NetworkCause:
     """Return the cause of an egress error."""
     if isinstance(error, EgressRefused):
         return NetworkCause.BLOCKED
+    if isinstance(error, CertificateExpired):
+        return NetworkCause.TLS_EXPIRED
     return NetworkCause(error.cause.value)
 
 

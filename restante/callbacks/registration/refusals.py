@@ -33,6 +33,7 @@ NETWORK_MESSAGES = {
     "check that it listens on the URL's port.",
     NetworkCause.TLS: "The TLS handshake failed. Check that the endpoint serves HTTPS with a valid "
     "certificate. For a private CA, set RESTANTE_EGRESS_CA_FILE on the server.",
+    NetworkCause.TLS_EXPIRED: "The endpoint's TLS certificate has expired. Renew it.",
     NetworkCause.TIMEOUT: "The endpoint did not answer the challenge within "
     f"{CHALLENGE_TIMEOUT_SECONDS:.0f} seconds. Answer challenges before any slow work.",
     NetworkCause.PROTOCOL: "The endpoint sent no valid HTTP response. Check its log and the URL's "

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
-from functools import cache, cached_property
+from functools import cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import (
@@ -82,7 +82,7 @@ class PendingGroup(NamedTuple):
     oldest_at: datetime
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class InboxDepth:
     """An inbox's depth in each project in which it has open events, by project id."""
 
@@ -90,11 +90,12 @@ class InboxDepth:
     tenant_id: bytes
     projects: Mapping[bytes, Depth]
     pending_groups: Sequence[PendingGroup] = ()
+    total: Depth = field(init=False)
+    """The depth in all projects."""
 
-    @cached_property
-    def total(self) -> Depth:
-        """The depth in all projects."""
-        return sum_depths(self.projects.values()) if self.projects else EMPTY
+    def __post_init__(self) -> None:
+        depths = self.projects.values()
+        self.total = sum_depths(depths) if len(depths) > 1 else next(iter(depths), EMPTY)
 
     @property
     def unsettled(self) -> int:

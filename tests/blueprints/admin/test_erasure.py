@@ -52,6 +52,7 @@ ERASED_COLUMNS = {
     "agent_inbox": "consumer",
     "idempotency_key": "result_ids",
     "inbox_outage": "reason",
+    "agent_refusal": "detail",
     "kept_payload": "payload",
     "memory_entry": "entry_key value",
     "principal": "capabilities description",

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 from blueprints.console.common.filters import format_seconds
-from restante.ids import Prefix, decode_id
-from restante.notifications.presence import Activity, write_presence
-from restante.reporting.stats.drain import DrainEstimate, Trend
 from restante.reporting.stats.series import RANGES
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.events import quarantine_events
@@ -74,56 +69,6 @@ def test_first_sample_draws_a_line_from_zero(world: World, alice: Caller, bob: C
         pending = read_column(browser, "depth", 0)
         assert (pending[0], pending[-1]) == ("1", "0")
         assert len(pending) <= 3
-
-
-def test_agent_page_explains_the_time_to_drain(world: World, alice: Caller, bob: Caller) -> None:
-    browser = signed_in(world)
-
-    def read_estimate() -> str:
-        browser.get(f"/inboxes/{bob.id}")
-        return " ".join(browser.page.one("span", id="depth-note").text.split())
-
-    assert read_estimate() == "No backlog"
-    for _ in range(12):
-        alice.publish(bob)
-    assert read_estimate() == "Agent offline · Not draining"
-    sample(world)
-    complete(bob, 2)
-    sample(world, 120)
-    world.state.database.run(
-        lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""], Activity.CLAIM)
-    )
-    assert re.fullmatch(r"Drains in about 1\d min · [\d.]+ events? per minute", read_estimate())
-
-
-def test_agent_is_offline_90_seconds_after_its_last_claim(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    browser = signed_in(world)
-    alice.publish(bob)
-    world.state.database.run(
-        lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""], Activity.CLAIM)
-    )
-    browser.get(f"/inboxes/{bob.id}")
-    assert browser.page.one("span", id="presence").text.strip() == "Polling"
-    sample(world, 100)
-    browser.get(f"/inboxes/{bob.id}")
-    assert browser.page.one("span", id="presence").text.strip() == "Offline"
-    assert "Agent offline" in browser.page.one("span", id="depth-note").text
-
-
-def test_overview_is_not_keeping_up_while_an_offline_agent_has_events(
-    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    estimate = DrainEstimate(Trend.KEEPING_UP)
-    monkeypatch.setattr(
-        "blueprints.console.common.history_charts.estimate_drain", lambda *_: estimate
-    )
-    browser = signed_in(world)
-    alice.publish(bob)
-    sample(world)
-    browser.get("/overview")
-    assert "waiting for an unavailable agent" in browser.page.one("span", id="depth-note").text
 
 
 @pytest.mark.parametrize("query", ["range=2h", "project=unknown", "project=%00", "range=%ED%A0%80"])

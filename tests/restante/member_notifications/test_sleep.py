@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from datetime import timedelta
 
 import pytest
 
-from restante.notifications.presence import Activity, write_presence
+from restante.notifications.presence import Activity, write_claims, write_presence
 from restante.storage.clock import database_now
 from tests.restante.member_notifications.team import ONE_ALERT, ONE_QUESTION, Team
 from tests.support.factories import pass_time
@@ -21,8 +22,10 @@ def wait(team: Team, seconds: float) -> None:
     team.run(2, seconds=10)
 
 
-def see_agent(team: Team, activity: Activity = Activity.CLAIM) -> None:
+def see_agent(team: Team, activity: Activity = Activity.REQUEST) -> None:
     team.database.run(lambda s: write_presence(s, [team.worker.id], activity))
+    if activity is Activity.REQUEST:
+        team.database.run(lambda s: write_claims(s, {team.worker.id: time.monotonic()}))
 
 
 def stay_awake(team: Team) -> None:

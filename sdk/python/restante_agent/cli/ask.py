@@ -22,7 +22,7 @@ from restante_agent.cli.options import (
     publish_project_option,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import PRESENCE_LABELS, print_json, to_json_text
+from restante_agent.cli.output import describe_presence, print_json, to_json_text
 from restante_agent.client import Client
 from restante_agent.errors import AskFailed, AskTimedOut
 from restante_agent.resources.ask import DEFAULT_TIMEOUT_SECONDS
@@ -47,7 +47,7 @@ def agents(connection: Connection, **filters: str | None) -> None:
         (
             entry.name,
             entry.agent_id,
-            entry.presence and PRESENCE_LABELS.get(entry.presence.mode),
+            entry.presence and describe_presence(entry.presence),
             ", ".join(entry.projects),
             ", ".join(entry.capabilities),
             entry.description,

@@ -25,7 +25,7 @@ from restante_agent.cli.options import (
     timestamp,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table
+from restante_agent.cli.output import describe_presence, preview, print_json, print_table
 from restante_agent.client import BlockingAdapter, Client, run_blocking
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
@@ -90,7 +90,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
             event.event_id,
             event.recipient_id,
             event.status + (" (already published)" if event.existing else ""),
-            event.presence and PRESENCE_LABELS.get(event.presence.mode),
+            event.presence and describe_presence(event.presence),
         )
         for event in published.events
     )

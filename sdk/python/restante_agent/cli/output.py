@@ -11,6 +11,7 @@ from restante_agent import _json, errors
 from restante_agent._internal.logs import print_text
 from restante_agent._json import escape_controls
 from restante_agent.types.outcomes import Outage
+from restante_agent.types.publishing import Presence
 
 _EXIT_CODES = (
     (errors.ConfigurationError, 2),
@@ -23,13 +24,14 @@ _EXIT_CODES = (
     (Outage, 69),
 )
 _PREVIEW_WIDTH = 60
-PRESENCE_LABELS = {
-    "stream": "connected",
-    "poll": "polling",
-    "callback": "callback",
-    "away": "offline",
-    "people": "answered by people",
-}
+_PRESENCE_LABELS = {"stream": "connected", "callback": "callback", "people": "answered by people"}
+
+
+def describe_presence(presence: Presence) -> str:
+    """Return how the agent is connected, or else when it was last seen."""
+    seen_at = presence.last_seen_at
+    last_seen = f"last seen {seen_at:%Y-%m-%d %H:%M:%S} UTC" if seen_at else "never seen"
+    return _PRESENCE_LABELS.get(presence.mode, last_seen)
 
 
 def get_exit_code(error: errors.RestanteError) -> int:

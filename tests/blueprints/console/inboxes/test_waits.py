@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import pytest
@@ -14,12 +13,12 @@ from restante.ids import Prefix, parse_id
 from restante.models.accounts import GrantedScope
 from restante.models.auth import Credential
 from restante.models.members import Member, MemberStatus
-from restante.notifications.presence import write_presence
 from restante.permissions.scopes import TenantScope
 from restante.reporting import alerts
 from restante.reporting.waits import WaitReason
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.logins import device, poll_device
+from tests.blueprints.console.support.presence import save_presence
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.asks import ask, start
@@ -78,14 +77,6 @@ def scene(world: World, ci: Caller, bob: Caller) -> Scene:
 def disable_member(world: World, email: str) -> None:
     disable = update(Member).filter_by(email=email).values(status=MemberStatus.DISABLED)
     world.state.database.run(lambda session: session.execute(disable))
-
-
-def save_presence(world: World) -> None:
-    for agent_id, activity in world.state.presence._seen.items():
-        world.state.database.run(
-            partial(write_presence, recipient_ids=[agent_id], activity=activity)
-        )
-    world.state.presence._seen.clear()
 
 
 def read(browser: Browser, path: str) -> str:
@@ -173,14 +164,17 @@ def test_inbox_groups_its_events_and_the_list_shows_the_root_cause(
     assert asker["event_id"] not in admin.get(f"{path}?state=pending&retrying=yes").text
 
 
-def test_only_an_agent_that_claims_is_polling(world: World, scene: Scene, admin: Browser) -> None:
-    scene.agent.get("A/state")
-    assert scene.agent.post("A/inbox/claim", {"projects": ["other"]}).status_code == 403
+def test_agent_without_a_stream_shows_when_it_was_last_seen(
+    world: World, scene: Scene, admin: Browser
+) -> None:
+    path = f"/inboxes/{scene.agent.id}"
+    scene.agent.get("A/inbox/claims")
     save_presence(world)
-    assert "Polling" not in read(admin, "/inboxes")
+    assert "Last claim" not in read(admin, path)
     scene.agent.claim()
     save_presence(world)
-    assert "Polling" in read(admin, "/inboxes")
+    assert "Last claim" in read(admin, path)
+    assert admin.page.one("span", id="presence").text.startswith("Last seen")
 
 
 def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scene) -> None:
