@@ -12,6 +12,7 @@ from restante.models.accounts import Client, ClientStatus
 from restante.models.auth import Audience, Credential, Login
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
+from restante.storage.loading import take_turns
 
 LOGIN_WARNING = timedelta(days=7)
 
@@ -21,8 +22,8 @@ def list_ending_logins(
 ) -> list[Login]:
     """Return up to `limit` logins of active agents that have ended or end within 7 days.
 
-    The latest expiry comes first, so that old logins cannot hide a new problem. A login that was
-    revoked on purpose is left out. `agent_id` narrows the list to one agent.
+    Each agent's latest expiry comes first, so that other logins cannot hide a new problem. A login
+    that was revoked on purpose is left out. `agent_id` narrows the list to one agent.
 
     A login is left out if its device has logged in again and has not used it since. MCP clients
     abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
@@ -48,7 +49,7 @@ def list_ending_logins(
             Client.status == ClientStatus.ACTIVE.value,
             replacement.limit(1).scalar_subquery().is_(None),
         )
-        .order_by(Login.expires_at.desc())
+        .order_by(*take_turns(Login.principal_id, Login.expires_at.desc()))
         .limit(limit)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     )

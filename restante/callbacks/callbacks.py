@@ -5,7 +5,7 @@ Nothing here reads a callback's secrets.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 
@@ -18,7 +18,7 @@ from restante.ids import Prefix, parse_id
 from restante.models.callbacks import Callback, CallbackStatus
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.storage.loading import get_or_raise, select_count
+from restante.storage.loading import get_or_raise, select_count, take_turns
 from restante.storage.pagination import Page, fetch_page
 
 
@@ -176,6 +176,17 @@ _IS_FAILING = and_(
     Callback.status == CallbackStatus.ACTIVE,
     or_(Callback.failures > 0, Callback.challenge_reason.is_not(None)),
 )
+
+
+def list_for_alert(
+    session: Session, admin: AdminCaller, *, limit: int, status: CallbackStatus | None = None
+) -> Sequence[Callback]:
+    """Return the callbacks with a status, or else the failing ones, each agent's oldest first."""
+    admin.require(Permission.CALLBACKS_READ)
+    condition = _IS_FAILING if status is None else Callback.status == status.value
+    query = _select_in_tenant(admin.tenant_id).where(condition)
+    order = take_turns(Callback.agent_id, Callback.callback_id)
+    return session.scalars(query.order_by(*order).limit(limit)).all()
 
 
 def list_for_review(

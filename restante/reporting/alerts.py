@@ -322,7 +322,10 @@ def load_alerts(
         nearly_full=_list_nearly_full(session, admin.tenant_id, depths),
         outages=_list_long_outages(session, admin.tenant_id, now, current),
         stuck_events=list_stuck_events(session, admin.tenant_id, now, limit=MAX_INBOXES),
-        ending_logins=[login for login in reversed(logins) if not login.has_ended(now)],
+        ending_logins=sorted(
+            (login for login in logins if not login.has_ended(now)),
+            key=lambda login: login.expires_at,
+        ),
         ended_logins=[login for login in logins if login.has_ended(now)],
         low_disk=find_low_disk(session.connection().engine),
         stalled=list_stalled_events(session, admin, not_removed),

@@ -17,11 +17,13 @@ from restante.models.outboxes import MAX_SILENCE, OutboxReport, PoisonRow
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.loading import change_rows
+from restante.storage.loading import change_rows, take_turns
 from restante.storage.lookups import lock_principal
 
 MAX_OUTBOXES = 100
 """The reports that are kept for one client. A further one replaces the oldest."""
+MAX_LISTED = 100
+"""The failing outboxes that are listed for one tenant."""
 
 
 def save_report(
@@ -74,8 +76,8 @@ def list_failing_outboxes(
             Client.status != ClientStatus.REMOVED,
             (OutboxReport.poison > 0) | (OutboxReport.running_at <= now - MAX_SILENCE),
         )
-        .order_by(Client.name, OutboxReport.outbox)
-        .limit(MAX_OUTBOXES)
+        .order_by(*take_turns(OutboxReport.principal_id, Client.name, OutboxReport.outbox))
+        .limit(MAX_LISTED)
     )
     return session.scalars(query).all()
 

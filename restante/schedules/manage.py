@@ -41,7 +41,7 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules.cron import parse_recurrence
 from restante.schedules.template import load_template, store_template
 from restante.storage.clock import database_now
-from restante.storage.loading import fetch_one
+from restante.storage.loading import fetch_one, take_turns
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.transaction import retry_on_duplicate
 
@@ -197,12 +197,13 @@ def list_schedules(
 
 
 def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Schedule]:
-    """Return up to `limit` schedules that paused themselves, oldest first."""
+    """Return up to `limit` schedules that paused themselves, each creator's oldest first."""
     query = _select_schedules(session, caller).where(
         Schedule.next_at.is_(None),
         Schedule.paused_reason.is_not(None),
     )
-    return list(session.scalars(query.order_by(Schedule.schedule_id).limit(limit)))
+    order = take_turns(Schedule.created_by, Schedule.schedule_id)
+    return list(session.scalars(query.order_by(*order).limit(limit)))
 
 
 def lock_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar, cast
 
 from sqlalchemy import (
+    ColumnElement,
     CursorResult,
     Row,
     Select,
@@ -43,6 +44,14 @@ def load_detached(session: Session, query: Select[T], parameters: Any = None) ->
 def select_count(query: SelectBase) -> Select[int]:
     """Build the statement of `count_rows`. Frequent counts build it once, at module level."""
     return select(func.count()).select_from(query.subquery())
+
+
+def take_turns(owner: Any, *order: Any) -> tuple[ColumnElement[Any], ...]:
+    """Return an ORDER BY in which each owner's first row comes before anyone's second.
+
+    Use it for a limited list that clients share, so that no client can fill the list.
+    """
+    return func.row_number().over(partition_by=owner, order_by=order), *order
 
 
 def count_rows(session: Session, query: SelectBase) -> int:

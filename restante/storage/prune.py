@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, select
+from sqlalchemy import ColumnElement, Table, delete, select
 from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.context import context
@@ -13,6 +13,7 @@ from restante.models import Model
 from restante.models.policies import POLICIES
 from restante.models.types import AnySelect
 from restante.storage.clock import database_now
+from restante.storage.statements import BulkDelete
 from restante.storage.tenant_status import not_suspended
 
 BATCH_SIZE = 100
@@ -40,7 +41,29 @@ def prune(session: Session, column: QueryableAttribute[Any], max_age: timedelta)
         .limit(1)
     ).scalar()
     condition = column < cutoff if last is None else column <= last
-    return connection.execute(delete(model).where(condition, *unless_suspended)).rowcount
+    return delete_rows(session, model.__table__, condition, *unless_suspended, skip_locked=True)
+
+
+def delete_rows(
+    session: Session, table: Table, *conditions: ColumnElement[bool], skip_locked: bool = False
+) -> int:
+    """Delete a batch of rows without waiting for any other row, and return their number.
+
+    A plain DELETE may scan the table, and then waits for each row that an application has not
+    committed yet (see `key_list`). So this finds the rows first, and deletes them by primary key.
+
+    Args:
+        skip_locked: Lock the rows as they are found, and leave those that are in use. Without it,
+            nobody else may change whether a row meets the conditions.
+    """
+    connection = session.connection()
+    if connection.dialect.name == "sqlite":
+        return connection.execute(delete(table).where(*conditions)).rowcount
+    query = select(*table.primary_key).where(*conditions)
+    found = connection.execute(query.with_for_update(skip_locked=True) if skip_locked else query)
+    keys = sorted(map(tuple, found))
+    BulkDelete(table).defer(session, keys)
+    return len(keys)
 
 
 def prune_by_id(session: Session, ids: AnySelect, *models: type[Model]) -> int:

@@ -12,7 +12,15 @@ from functools import cached_property, partial
 from itertools import starmap
 from typing import Any, Generic, TypeVar, overload
 
-from sqlalchemy import CompoundSelect, Connection, TypeDecorator, UpdateBase, bindparam, update
+from sqlalchemy import (
+    CompoundSelect,
+    Connection,
+    Table,
+    TypeDecorator,
+    UpdateBase,
+    bindparam,
+    update,
+)
 from sqlalchemy.orm import Session
 
 from restante.models import Model
@@ -247,8 +255,8 @@ class BulkUpdate:
 class BulkDelete:
     """A DELETE of existing rows by primary key that reads and locks no other row."""
 
-    def __init__(self, model: type[Model]) -> None:
-        table = model.__table__
+    def __init__(self, model: type[Model] | Table) -> None:
+        table = model if isinstance(model, Table) else model.__table__
         self._table, self._columns = table.name, table.primary_key.columns.keys()
         self._sqlite = f"DELETE FROM {table.name} WHERE {_match_key(self._columns)}"  # noqa: S608 - not user input
 

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.callbacks.access import list_callback_projects, load_active_agents
-from restante.callbacks.callbacks import list_for_review
+from restante.callbacks.callbacks import list_for_alert
 from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempts, may_diagnose
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.rows import select_by_event_id
@@ -33,7 +33,6 @@ from restante.models.inbox import InboxEvent
 from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.pagination import Page
 
 WINDOW = 50
 """The number of latest attempts that the success rate covers."""
@@ -147,14 +146,14 @@ class UnhealthyCallbacks:
 def list_unhealthy(session: Session, admin: AdminCaller, *, limit: int = 20) -> UnhealthyCallbacks:
     """Return the callbacks that need attention, except those of agents that are not active."""
 
-    def load(page: Page[Callback]) -> list[Health]:
+    def load(hooks: Sequence[Callback]) -> list[Health]:
         conditions = (Condition.FAILING, Condition.CHALLENGE_FAILED)
-        found = load_health(session, admin, page.items)
+        found = load_health(session, admin, hooks)
         return [health for health in found if health.condition in conditions]
 
     return UnhealthyCallbacks(
-        load(list_for_review(session, admin, limit=limit, failing=True)),
-        load(list_for_review(session, admin, limit=limit, status=CallbackStatus.CHALLENGE_FAILED)),
+        load(list_for_alert(session, admin, limit=limit)),
+        load(list_for_alert(session, admin, limit=limit, status=CallbackStatus.CHALLENGE_FAILED)),
         limit,
     )
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from sqlalchemy import delete, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -24,6 +24,7 @@ from restante.models.inbox import (
 )
 from restante.models.questions import Answer
 from restante.storage.clock import database_now
+from restante.storage.prune import delete_rows
 
 BATCH_SIZE = 200
 SIDE_TABLES = (
@@ -54,5 +55,5 @@ def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
     if event_ids:
         # The event goes first. That waits for a transaction that is adding to its side tables.
         for table in (ArchivedEvent.__table__, *SIDE_TABLES):
-            session.execute(delete(table).where(table.c.event_id.in_(sorted(event_ids))))
+            delete_rows(session, table, table.c.event_id.in_(sorted(event_ids)))
     return len(event_ids)

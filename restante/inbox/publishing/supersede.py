@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import delete, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import rows
@@ -36,8 +36,7 @@ from restante.lifecycle import (
 from restante.models.inbox import InboxEvent, ScheduledEvent, SupersedeKey
 from restante.storage.clock import database_now
 from restante.storage.key_list import select_by_keys
-from restante.storage.loading import change_rows
-from restante.storage.prune import retention_cutoff
+from restante.storage.prune import delete_rows, retention_cutoff
 from restante.storage.statements import BulkDelete, BulkInsert, BulkUpdate, CompiledStatement
 
 
@@ -109,12 +108,12 @@ def prune(session: Session, *, limit: int) -> int:
     ).all()
     if not orphans:
         return 0
-    return change_rows(
+    return delete_rows(
         session,
-        delete(SupersedeKey).where(
-            SupersedeKey.created_at.between(orphans[0].created_at, orphans[-1].created_at),
-            SupersedeKey.event_id.in_(sorted(row.event_id for row in orphans)),
-        ),
+        SupersedeKey.__table__,
+        SupersedeKey.created_at.between(orphans[0].created_at, orphans[-1].created_at),
+        SupersedeKey.event_id.in_(sorted(row.event_id for row in orphans)),
+        skip_locked=True,
     )
 
 

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from functools import cache, partial
 from typing import Any, Protocol
 
-from sqlalchemy import Row, Select, bindparam, delete, or_, select, update
+from sqlalchemy import Row, Select, bindparam, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
@@ -31,7 +31,7 @@ from restante.models.accounts import Tenant
 from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
 from restante.storage.clock import database_now
 from restante.storage.loading import insert_many
-from restante.storage.prune import retention_cutoff
+from restante.storage.prune import delete_rows, retention_cutoff
 from restante.storage.tenant_status import not_suspended
 
 BATCH_SIZE = 200
@@ -173,11 +173,8 @@ def prune_scheduled(session: Session) -> int:
     ).all()
     if rows:
         insert_many(session, ArchivedEvent, [_build_archive_row(row, now) for row in rows])
-        session.execute(
-            delete(ScheduledEvent).where(
-                ScheduledEvent.event_id.in_([row.event_id for row in rows])
-            )
-        )
+        event_ids = [row.event_id for row in rows]
+        delete_rows(session, ScheduledEvent.__table__, ScheduledEvent.event_id.in_(event_ids))
     return len(rows)
 
 
@@ -287,11 +284,8 @@ def _move_to_archive(
     )
     indexes.delete_entries(session, rows)
     for table in (EventContent.__table__, InboxEvent.__table__):
-        session.execute(
-            delete(table).where(
-                table.c.recipient_id == recipient_id, table.c.sequence_number.in_(numbers)
-            )
-        )
+        in_inbox = table.c.recipient_id == recipient_id
+        delete_rows(session, table, in_inbox, table.c.sequence_number.in_(numbers))
 
 
 def _build_archive_row(

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Select, Table, bindparam, delete, func, select, union_all
+from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import failures, indexes
@@ -23,6 +23,7 @@ from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
 from restante.storage.clock import database_now
 from restante.storage.due import DueQuery
 from restante.storage.group_commit import RunSeparately
+from restante.storage.statements import BulkDelete
 from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200
@@ -172,7 +173,7 @@ def _append_scheduled(
     load = select(ScheduledEvent.__table__).where(ScheduledEvent.event_id.in_(fitting))
     loaded = {row.event_id: row for row in session.execute(load)}
     rows = [loaded[event_id] for event_id in fitting]
-    session.execute(delete(ScheduledEvent).where(ScheduledEvent.event_id.in_(fitting)))
+    _DELETE_SCHEDULED.defer(session, [(event_id,) for event_id in fitting])
     events = [
         NewEvent(
             **{name: getattr(row, name) for name in SCHEDULED_FIELDS},
@@ -234,3 +235,6 @@ _COMPLETED_HEADS = indexes.select_events(TimerEntry.__table__, *locks.LOCATION_C
     TimerEntry.recipient_id.in_(bindparam("recipients", expanding=True)),
     TimerEntry.due_at == indexes.AT_ONCE,
 )
+
+
+_DELETE_SCHEDULED = BulkDelete(ScheduledEvent)

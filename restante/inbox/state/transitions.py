@@ -24,7 +24,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, func, update
+from sqlalchemy import bindparam, func
 from sqlalchemy.orm import Session
 
 from restante import lifecycle
@@ -54,7 +54,7 @@ from restante.models.types import not_null
 from restante.notifications.notify import notify, record_change
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.key_list import Key
-from restante.storage.statements import BulkUpdate, CompiledStatement
+from restante.storage.statements import BulkUpdate
 from restante.storage.transaction import TransactionLocal, before_commit
 
 _FOR_FOLLOWERS: TransactionLocal[list[Change]] = TransactionLocal()
@@ -361,7 +361,7 @@ def _write_rows(session: Session, changes: Sequence[Change], now: datetime) -> N
     """Update the events, and their entries in the queue, lease and timer tables."""
     # A scheduled event can only be cancelled here. When it is due, `timers` appends it instead.
     if scheduled := [c.row.event_id for c in changes if c.row.state == State.SCHEDULED]:
-        _CANCEL_SCHEDULED.defer(session, {"events": scheduled, "now": now})
+        _CANCEL_SCHEDULED.defer(session, [((event_id,), (now,)) for event_id in scheduled])
         changes = [change for change in changes if change.row.state != State.SCHEDULED]
     final = {state: _FinalColumns(state, now) for state in FINAL_STATES}
     values = [(c.row, c.lease or final.get(c.state) or _build_columns(c, now)) for c in changes]
@@ -717,8 +717,6 @@ _UPDATES: dict[type, BulkUpdate] = {
 _SAVE_RESULT = BulkUpdate(EventContent, "result", payload=None, question=None, answer=None)
 _SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts")
 _REQUEST_CANCEL = BulkUpdate(InboxEvent, cancel_requested=True)
-_CANCEL_SCHEDULED = CompiledStatement(
-    update(ScheduledEvent)
-    .where(ScheduledEvent.event_id.in_(bindparam("events", expanding=True)))
-    .values(state=State.CANCELLED.value, due_at=None, finished_at=bindparam("now"))
+_CANCEL_SCHEDULED = BulkUpdate(
+    ScheduledEvent, "finished_at", state=State.CANCELLED.value, due_at=None
 )

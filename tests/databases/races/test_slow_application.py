@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 import pytest
@@ -16,12 +17,15 @@ from sqlalchemy.orm import Session
 
 from restante.erasure.events import erase
 from restante.inbox import publish
+from restante.inbox.events.archive_pruning import prune_archive
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Renew
 from restante.inbox.publishing.publish import publish_requests
 from restante.inbox.reading.summary import MIN_TIMER_POLL_MS
 from restante.inbox.state import retention, timers
+from restante.inbox.state.cancel import cancel_waiting
 from restante.lifecycle import State
+from restante.notifications.tailer import NotificationPruner
 from restante.operations.restore import restore_inboxes
 from restante.reporting.alerts import load_near_expiries
 from restante.storage.clock import database_now
@@ -30,6 +34,7 @@ from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.numbering import SKIP_SIZE
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job
+from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.passes import run_inbox_timers
 from tests.databases.races.players import TIMEOUT_SECONDS, Player
@@ -250,3 +255,48 @@ def test_superseding_cancels_a_question_that_is_newer_than_the_snapshot(
     application.commit()
     assert expert.state(question_id) is State.CANCELLED
     assert expert.take_one().id == successor.event_id
+
+
+def hold_rows_of_another_inbox(application: Session, tenant: Tenant) -> None:
+    """Leave an uncommitted row in each table that a publish writes to."""
+    other = tenant.agent()
+    publish_in(application, other, delay_seconds=600, supersedes_key="a", idempotency_key="a")
+    for _ in range(2):
+        publish_in(application, other, ordering_key="k", correlation_id="c", supersedes_key="b")
+
+
+@pytest.mark.parametrize("ending", ["becomes due", "is cancelled"])
+def test_delayed_events_of_another_inbox_do_not_wait(
+    application: Session, inbox: AgentInbox, ending: str
+) -> None:
+    """The database prefers to scan a table if a statement names most of its rows."""
+    event_ids = [inbox.publish(delay_seconds=600).event_id for _ in range(10)]
+    hold_rows_of_another_inbox(application, inbox.tenant)
+    if ending == "becomes due":
+        assert len(later(inbox, 700).take(limit=10)) == 10
+    else:
+        inbox.run(lambda s: cancel_waiting(s, event_ids, actor="test", reason="test"))
+        assert {inbox.state(event_id) for event_id in event_ids} == {State.CANCELLED}
+
+
+@pytest.mark.parametrize("step", ["scheduled", "retention", "archive", "cleanup"])
+def test_removing_old_rows_does_not_wait(
+    application: Session, inbox: AgentInbox, step: str
+) -> None:
+    for number in range(10):
+        inbox.cancel(inbox.publish(delay_seconds=600).event_id)
+        inbox.publish(supersedes_key=str(number), idempotency_key=str(number), correlation_id="c")
+        inbox.ack(inbox.take_one())
+    cleanup = partial(delete_expired_rows, notifications=NotificationPruner())
+    steps: dict[str, Any] = {
+        "scheduled": lambda: inbox.run(retention.prune_scheduled),
+        "retention": inbox.retain,
+        "archive": lambda: inbox.run(partial(prune_archive, recipient_ids=[inbox.id])),
+        "cleanup": lambda: cleanup(Job(inbox.database, "test", 1, cleanup))["supersede_key"],
+    }
+    for name, run in steps.items():
+        pass_time(inbox.database, 400 * 86_400)
+        if name == step:
+            hold_rows_of_another_inbox(application, inbox.tenant)
+        assert run() >= 10
+        application.rollback()

@@ -203,3 +203,12 @@ def test_direct_refusal_is_shown_without_an_alert_but_a_probe_is_not(
     assert "/priority" in page
     assert "order-7" in page
     assert list_alerts(world) == []
+
+
+def test_one_clients_reports_do_not_hide_those_of_another(
+    world: World, shop: Caller, alice: Caller
+) -> None:
+    report(shop, poison=1)
+    for number in range(outboxes.MAX_OUTBOXES):
+        report(alice, outbox=str(number), poison=1)
+    assert POISONED in visit(world, "/overview").page.text

@@ -12,17 +12,18 @@ from sqlalchemy import delete, update
 from restante.ids import Prefix, parse_id
 from restante.models.accounts import GrantedScope
 from restante.models.auth import Credential
+from restante.models.callbacks import Callback
 from restante.models.members import Member, MemberStatus
 from restante.permissions.scopes import TenantScope
 from restante.reporting import alerts
 from restante.reporting.waits import WaitReason
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
-from tests.blueprints.console.support.logins import device, poll_device
+from tests.blueprints.console.support.logins import add_login, device, poll_device
 from tests.blueprints.console.support.presence import save_presence
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.asks import ask, start
-from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.callbacks import URL, call_out_to, decided, registered
 from tests.blueprints.support.events import try_settle
 from tests.support.world import Caller, World, verbs
 
@@ -273,3 +274,21 @@ def test_fuller_inboxes_hide_no_alert(
     page = read(signed_in(scene.world), "/overview")
     assert "Needs attention 1 " in page
     assert f"worker {alert}" in page
+
+
+def test_one_agents_callbacks_do_not_hide_those_of_another(world: World, scene: Scene) -> None:
+    for number in range(20):
+        registered(scene.agent, url=f"{URL}/{number}")
+    last = registered(world.agent("acme", "quiet", verbs("main", "read", "claim", "callback")))
+    fail = update(Callback).values(status="challenge_failed", challenge_reason="status")
+    world.state.database.run(lambda session: session.execute(fail))
+    assert last in signed_in(world).get("/overview").text
+
+
+def test_one_agents_logins_do_not_hide_those_of_another(
+    world: World, alice: Caller, bob: Caller, admin: Browser
+) -> None:
+    add_login(world, bob, age_days=95, idle_days=6)
+    for number in range(alerts.MAX_INBOXES):
+        add_login(world, alice, age_days=91, idle_days=2, host=f"host-{number}")
+    assert "A login of bob has ended" in read(admin, "/overview")

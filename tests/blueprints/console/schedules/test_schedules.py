@@ -10,6 +10,7 @@ from restante.ids import Prefix, decode_id
 from restante.members.accounts import change_role, deactivate_member
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied
+from restante.reporting.alerts import MAX_PRODUCERS
 from restante.schedules.manage import (
     delete_schedule,
     pause_schedule,
@@ -111,6 +112,19 @@ def test_only_a_schedule_that_paused_itself_is_an_alert(
     for path in ("/overview", "/schedules", f"/schedules/{broken}"):
         browser.get(path)
         assert reason[:100] in browser.page.text
+
+
+def test_one_clients_paused_schedules_do_not_hide_those_of_another(
+    world: World, alice: Caller, bob: Caller, ci: Caller
+) -> None:
+    for number in range(MAX_PRODUCERS):
+        make_schedule(bob, alice, name=f"noise-{number}", cron="* * * * *")
+    make_schedule(ci, alice, name="payroll", cron="* * * * *")
+    admin_service = world.service("acme", "boss", ["tenant:grants:write"])
+    admin_service.call("PUT", f"admin/agents/{alice.id}/grants", json={"grants": []})
+    world.pass_time(61)
+    publish_due_occurrences(world)
+    assert "payroll" in signed_in(world).get("/overview").text
 
 
 def test_admin_changes_the_time(world: World, alice: Caller, bob: Caller) -> None:
