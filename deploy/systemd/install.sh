@@ -1,6 +1,7 @@
 #!/bin/sh
 # Install or upgrade Restante as a systemd service. See docs/how-to/deploy-on-mariadb.md.
 # Without a settings file, this also creates one, and a database in this host's MariaDB.
+# With --restore DUMP, it loads a backup into that database before it starts the server.
 set -eu
 
 settings=/etc/restante/restante.env
@@ -17,6 +18,37 @@ CREATE DATABASE IF NOT EXISTS restante CHARACTER SET utf8mb4;
 CREATE USER IF NOT EXISTS restante@localhost IDENTIFIED VIA unix_socket;
 GRANT ALL ON restante.* TO restante@localhost;
 SQL
+}
+
+uses_own_database() {
+    grep -qE "^RESTANTE_DATABASE_URL=.?mysql://restante@/restante\?unix_socket=" "$settings"
+}
+
+check_dump() {
+    [ -e "$settings" ] ||
+        fail "Put the saved settings file back as $settings first. A restore needs its secret key."
+    uses_own_database ||
+        fail "$settings names another database than this script creates. Follow docs/how-to/upgrade-and-back-up.md."
+    { grep -q '^CREATE TABLE .restante_tenant. ' "$1" && tail -n 1 "$1" | grep -q '^-- Dump completed'; } ||
+        fail "$1 is not a complete dump of Restante's database. Nothing was changed."
+}
+
+restore_dump() {
+    # No server may start before `db restored` has succeeded, not even after a reboot.
+    systemctl daemon-reload
+    systemctl disable --now --quiet restante
+    trap 'echo "The restore has not finished. Fix the error, and run the same command again." >&2' EXIT
+    if [ -n "$(mariadb restante --execute 'SHOW TABLES')" ]; then
+        replaced=$(mktemp /var/backups/restante-replaced-XXXXXX.sql)
+        mariadb-dump --single-transaction --hex-blob restante >"$replaced"
+        echo "Saved the present database as $replaced. Delete it when you no longer need it."
+    fi
+    mariadb --execute 'DROP DATABASE restante'
+    create_database
+    mariadb restante <"$1"
+    /usr/local/bin/restante db upgrade
+    /usr/local/bin/restante db restored
+    trap - EXIT
 }
 
 create_settings() {
@@ -60,6 +92,13 @@ sys.exit(server.getresponse().status != 200)'
 }
 
 [ "$(id -u)" = 0 ] || fail "Run this script as root, with sudo."
+dump=
+if [ "${1:-}" = --restore ]; then
+    [ -f "${2:-}" ] || fail "Pass an existing dump, as in: $0 --restore ~/Monday.sql"
+    dump=$(realpath "$2")
+    check_dump "$dump"
+    shift 2
+fi
 cd "$(dirname "$0")/../.."
 umask 022
 
@@ -73,12 +112,18 @@ if [ ! -e "$settings" ]; then
     create_settings "$1"
 elif [ $# -gt 0 ] && ! grep -qE "^RESTANTE_PUBLIC_URL=.?https://$1['\"]?$" "$settings"; then
     fail "$settings has another host name than $1, or none. Set RESTANTE_PUBLIC_URL there."
+elif uses_own_database; then
+    create_database || fail "Could not create the database. Install MariaDB, and start it."
 fi
 chmod 600 "$settings"
 
 echo "Installing Restante in /opt/restante."
 install_server
-/usr/local/bin/restante db upgrade
+if [ -n "$dump" ]; then
+    restore_dump "$dump"
+else
+    /usr/local/bin/restante db upgrade
+fi
 /usr/local/bin/restante doctor
 systemctl daemon-reload
 systemctl enable --quiet restante

@@ -259,7 +259,8 @@ def _load_sqlite_settings() -> Settings:
     if not settings.embedded:
         raise click.UsageError(
             f"This command is for SQLite, but the database is {settings.redacted_database_url}. "
-            "For MySQL and MariaDB, follow docs/how-to/upgrade-and-back-up.md."
+            "For MySQL and MariaDB, follow docs/how-to/upgrade-and-back-up.md. If you used "
+            "deploy/systemd/install.sh, run it with `--restore DUMP` to restore."
         )
     return settings
 
@@ -327,7 +328,8 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         f"Device logins revoked: {ended.logins}. Those devices must sign in again.\n"
         f"Console sessions closed: {ended.sessions}. Create new sign-in links for members who "
         "need them.\nIf you revoked or disabled anything in the time that was lost, revoke or "
-        "disable it again now."
+        "disable it again now.\nSenders with an outbox can send the lost events again with "
+        "`restante-agent outbox resend`."
     )
 
 

@@ -51,10 +51,10 @@ update-ca-certificates
 INSTALL_SDK = "/opt/restante/bin/pip install ./sdk/python"
 PUBLISH = "(. ~/shop.env && /opt/restante/bin/restante-agent publish --to worker --type order {})"
 RECEIVE = "(. ~/worker.env && /opt/restante/bin/restante-agent listen --print --until-empty)"
-LOAD_BACKUP = """
+EMPTY_DATABASE = """
 systemctl stop restante
 mariadb -e 'DROP DATABASE restante; CREATE DATABASE restante'
-mariadb restante < /var/backups/restante/*.sql
+BACKUP=$(ls /var/backups/restante/*.sql)
 """
 
 
@@ -114,15 +114,18 @@ def boot(root: Path, log: Path) -> Iterator[Container]:
 
 @pytest.fixture
 def root(tmp_path: Path) -> Iterator[Path]:
-    folder = tmp_path / "debian"
+    folder = tmp_path / "systems" / "debian"
+    folder.parent.mkdir()
     skip_if_unavailable(partial(create_system, folder))
     yield folder
-    shutil.rmtree(folder)
+    shutil.rmtree(folder.parent)
 
 
-def test_guide_leads_to_a_server_that_survives_an_upgrade_a_restore_and_a_reboot(
+def test_guide_leads_to_a_server_that_survives_an_upgrade_a_reboot_and_its_loss(
     root: Path, tmp_path: Path
 ) -> None:
+    new_root = root.with_name("new-debian")
+    subprocess.run(["cp", "--archive", root, new_root], check=True)
     with boot(root, tmp_path / "first-boot.log") as server:
         assert "host name" in server.run(f"deploy/systemd/install.sh https://{HOST}", status=1)
         server.run(read_commands("Install the server"), read_commands("Turn on HTTPS"))
@@ -138,7 +141,20 @@ def test_guide_leads_to_a_server_that_survives_an_upgrade_a_restore_and_a_reboot
 
         assert "another host name" in server.run("deploy/systemd/install.sh other", status=1)
         server.run("deploy/systemd/install.sh", WAIT_FOR_SERVER)
-        server.run(LOAD_BACKUP, read_commands("Restore MySQL or MariaDB", "upgrade-and-back-up"))
+        server.run(EMPTY_DATABASE, read_commands("Restore MySQL or MariaDB", "upgrade-and-back-up"))
+
+    (dump,) = (root / "var/backups/restante").glob("*.sql")
+    shutil.copy(dump, new_root / "root/restante.sql")
+    for name in ("etc/restante/restante.env", "root/worker.env"):
+        shutil.copy(root / name, new_root / "root")
+    with boot(new_root, tmp_path / "new-server.log") as server:
+        restore = "deploy/systemd/install.sh --restore"
+        assert "settings file" in server.run(f"{restore} ~/restante.sql", status=1)
+        server.run(read_commands("Recover on a new server"), WAIT_FOR_SERVER, TRUST_CADDY)
+        assert "order from shop" in server.run(INSTALL_SDK, RECEIVE)
+        cut_off = "head -c -100 ~/restante.sql > ~/cut.sql"
+        assert "not a complete dump" in server.run(cut_off, f"{restore} ~/cut.sql", status=1)
+        assert "Saved the present database" in server.run(f"{restore} ~/restante.sql")
 
     with boot(root, tmp_path / "second-boot.log") as server:
         assert "order from shop" in server.run(WAIT_FOR_SERVER, RECEIVE)

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import shutil
-import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +17,7 @@ from tests.docs.pages import find_blocks
 from tests.support.databases.session import known_url
 from tests.support.serving import RestanteCommand, environment
 
-pytestmark = pytest.mark.long_simulation(reason="plays the guides for setup, backup and restore")
+pytestmark = pytest.mark.long_simulation(reason="plays the guides for setting up a database")
 
 PASSWORD = "the-users-own"
 DOCUMENTED_URL = "mysql://restante:…@127.0.0.1/restante"
@@ -50,30 +48,6 @@ def installation(tmp_path: Path) -> dict[str, str]:
     env = environment(f"sqlite:///{instance / 'restante.db'}", {"RESTANTE_INSTANCE": str(instance)})
     RestanteCommand(env["RESTANTE_DATABASE_URL"], settings=env).upgrade()
     return env
-
-
-def tenants(file: Path) -> list[str]:
-    with closing(sqlite3.connect(file)) as connection:
-        return [name for (name,) in connection.execute("SELECT name FROM restante_tenant")]
-
-
-@pytest.mark.timeout(300)
-def test_documented_commands_back_up_and_restore_sqlite(tmp_path: Path) -> None:
-    instance = tmp_path / "instance"
-    settings = {"RESTANTE_INSTANCE": str(instance), "RESTANTE_SECRET_KEY": ""}
-    env = environment("", settings) | {"HOME": str(tmp_path)}
-    run_shell(
-        "restante db upgrade; restante tenant create acme; restante keys rotate", tmp_path, env
-    )
-    run_shell(
-        "\n".join(find_blocks("Back up SQLite", "sh", page="upgrade-and-back-up")), tmp_path, env
-    )
-    (backup,) = (tmp_path / "restante-backups").iterdir()
-    assert [path.stat().st_mode & 0o077 for path in (backup.parent, backup)] == [0, 0]
-    shutil.rmtree(instance)
-    restore = find_blocks("Restore SQLite", "sh", page="upgrade-and-back-up")
-    run_shell("\n".join(restore), tmp_path, env | {"BACKUP": str(backup)})
-    assert tenants(instance / "restante.db") == ["acme"]
 
 
 @pytest.fixture

@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 
 STOP_SECONDS = 5.0
+KEY_LIFETIME_DAYS = 30.0
+"""Every server keeps an idempotency key for at least this long."""
 _METRIC_HELP = {
     "unsent": ("unsent_rows", "Committed rows that have not been published."),
     "unsent_inbox_full": ("unsent_inbox_full_rows", "Unsent rows that a full inbox holds up."),
@@ -329,6 +331,32 @@ def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
         print_json({"dismissed": dismissed})
     else:
         print_text(f"Rows dismissed: {len(dismissed)}.")
+
+
+@outbox.command()
+@pass_database_url
+@option_with_default(
+    "--days",
+    type=_Range(0, KEY_LIFETIME_DAYS),
+    default=KEY_LIFETIME_DAYS,
+    metavar="DAYS",
+    help="Resend only the rows that were sent within this many days.",
+)
+def resend(*, database_url: str, as_json: bool, days: float) -> None:
+    """Queue sent rows again, after Restante was restored from a backup.
+
+    A relay with the same client ID then publishes the events that were lost. The others are not
+    duplicated, because each row keeps its idempotency key.
+    """
+    with _open_database(database_url) as database:
+        from restante_agent.outbox.queues import Queues
+
+        database.require_tables()
+        count = Queues(database).requeue_sent(days * 86400)
+    if as_json:
+        print_json({"queued": count})
+    else:
+        print_text(f"Rows queued again: {count}.")
 
 
 @outbox.command()

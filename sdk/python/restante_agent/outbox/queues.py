@@ -1,7 +1,7 @@
 """The relay's statements on `restante_outbox`.
 
-Every read uses an index that starts after the sent rows, and takes no lock. Every write names its
-rows by primary key, so it never meets a row that the application has not committed yet.
+Every read of a relay uses an index that starts after the sent rows, and takes no lock. Every write
+names its rows by primary key, so it never meets a row that the application has not committed yet.
 """
 
 # ruff: noqa: S608 - statements interpolate only constants and integer ids
@@ -168,6 +168,23 @@ class Queues:
                 f"UPDATE {self._by_id} SET sent_at = {self._dialect.now}, queue = NULL, "
                 f"ordering_hash = NULL, leased_until = NULL WHERE {_match_ids(ids)}"
             )
+
+    def requeue_sent(self, max_age_seconds: float) -> int:
+        """Return the recently sent rows to the main queue, oldest first. Return their number."""
+        ((last_id,),) = self._database.fetch(f"SELECT COALESCE(MAX(id), 0) FROM {self._table}")
+        after, count = 0, 0
+        while rows := self._database.fetch(
+            f"SELECT id FROM {self._by_id} WHERE id > {after:d} AND id <= {last_id:d} "
+            f"AND sent_at >= {self._dialect.later} ORDER BY id LIMIT {MAX_IDS}",
+            seconds=-max_age_seconds,
+        ):
+            count += self._database.execute(
+                f"UPDATE {self._by_id} SET sent_at = NULL, queue = :queue, attempts = 0 "
+                f"WHERE {_match_ids([row.id for row in rows])} AND sent_at IS NOT NULL",
+                queue=MAIN_QUEUE,
+            )
+            after = rows[-1].id
+        return count
 
     def move(self, placements: Sequence[Placement], seconds: float) -> None:
         """Move unsent rows to side queues, all or none. Each row is next tried after `seconds`."""

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -201,3 +202,21 @@ def test_sigterm_ends_a_relay_whose_request_hangs(
 
     assert "Retrying" not in process.tail()  # It has not waited for the request's timeout.
     assert sqlite_outbox.list_unsent() == ["a"]
+
+
+def test_resend_queues_only_recent_rows_and_duplicates_no_event(
+    outbox: Outbox, recipient: Recipient, make_relay: RelayFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante_agent.outbox.queues.MAX_IDS", 2)
+    rows = {uuid4().hex: recipient.message(number) for number in range(4)}
+    outbox.add(**rows)
+    drain(make_relay(outbox))
+    old, *recent = rows
+    backdate = "UPDATE restante_outbox SET sent_at = '2001-01-01' WHERE idempotency_key = :key"
+    outbox.execute(backdate, key=old)
+
+    assert run_outbox(outbox.url, "resend").stdout == "Rows queued again: 3.\n"
+    assert json.loads(run_outbox(outbox.url, "resend", "--json").stdout) == {"queued": 0}
+    assert outbox.list_unsent() == recent
+    drain(make_relay(outbox))
+    assert (outbox.list_unsent(), recipient.read_labels()) == ([], [0, 1, 2, 3])
