@@ -134,7 +134,9 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
     match health.condition:
         case Condition.FAILING:
             text = _describe_failures(health)
-            if callback.is_paused and callback.challenge_reason:
+            cause = health.challenge_cause
+            is_repeat = cause and health.failures and health.failures[0].cause is cause
+            if callback.is_paused and callback.challenge_reason and not is_repeat:
                 text += f" In the last challenge, {_describe_challenge(health)}"
             if health.next_retry_at is not None:
                 text += f" Next retry within {age(max(health.next_retry_at - now, timedelta(seconds=1)))}."

@@ -171,10 +171,10 @@ def test_agent_without_a_stream_shows_when_it_was_last_seen(
     path = f"/inboxes/{scene.agent.id}"
     scene.agent.get("A/inbox/claims")
     save_presence(world)
-    assert "Last claim" not in read(admin, path)
+    assert "Worker last active" not in read(admin, path)
     scene.agent.claim()
     save_presence(world)
-    assert "Last claim" in read(admin, path)
+    assert "Worker last active" in read(admin, path)
     assert admin.page.one("span", id="presence").text.startswith("Last seen")
 
 
