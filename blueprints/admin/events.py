@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated, Literal
+from typing import Literal
 
 from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
+from blueprints.admin.event_filters import declare_filters, read_filter
 from blueprints.api_common import ApiRequest, ApiResponse, Router, schemas
 from blueprints.api_common.endpoint import run_as_caller
-from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
+from blueprints.api_common.fields import Reason, RequestModel
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
 from restante.accounts.names import NO_REASON
 from restante.bulk.jobs import BulkRequest, read_job
-from restante.bulk.waiting_events import WaitingFilter, select_waiting
+from restante.bulk.waiting_events import select_waiting
 from restante.erasure import agents, events
 from restante.errors import RepublishRefused
 from restante.ids import Prefix, decode_id
+from restante.inbox.reading.event_filter import CANCEL_FILTERS
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.quarantine.republish import republish
-from restante_server.extensions import app_state
+from restante_server.extensions import app_state, run_transaction
 
 router = Router(admin, tag="Publishing")
 _ERASE_EXAMPLE = {"reason": "Erasure request 4711."}
@@ -75,18 +77,8 @@ def republish_event(
     return RepublishResponse(**fields)
 
 
-class CancelFilter(RequestModel):
+class CancelFilter(declare_filters(CANCEL_FILTERS), RequestModel):  # type: ignore[misc]  # generated base
     """The events to cancel. Give at least one field. An event must match all that are given."""
-
-    recipient: AgentAddress | None = Field(None, description="The name or ID of an agent.")
-    producer: AgentAddress | None = Field(
-        None,
-        description="The name or ID of the agent, service or source that published them.",
-    )
-    project: Slug | None = Field(None, description="A project slug.")
-    type: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
-        None, description="An exact event type."
-    )
 
 
 class BulkCancelRequest(RequestModel):
@@ -117,7 +109,7 @@ _CANCEL_FIELDS = {
     "now. Claimed and quarantined events are not affected, and neither are events that are "
     "published later. Set `dry_run` to count the events first.",
     examples={
-        "by producer": {"filter": {"producer": "build-server"}, "reason": _CANCEL_REASON},
+        "by sender": {"filter": {"sender": "build-server"}, "reason": _CANCEL_REASON},
         "dry_run": {"filter": {"project": "main", "type": "build.finished"}, "dry_run": True},
     },
     response_examples={
@@ -130,7 +122,9 @@ _CANCEL_FIELDS = {
 )
 def cancel_events(call: ApiRequest, body: BulkCancelRequest) -> ApiResponse[jobs.BulkJob]:
     """Start a job that cancels pending and scheduled events."""
-    filters = WaitingFilter(**body.filter.model_dump())
+    filters = run_transaction(
+        lambda session: read_filter(session, call.admin.tenant_id, CANCEL_FILTERS, body.filter)
+    )
     chosen = select_waiting(app_state().database, call.admin, filters)
     request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or NO_REASON)
     return run_as_caller(

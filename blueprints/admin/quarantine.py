@@ -9,72 +9,32 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from orjson import Fragment
-from pydantic import BaseModel, Field, model_validator
+from pydantic import Field, model_validator
 from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
+from blueprints.admin.event_filters import declare_filters, read_filter
 from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
-from restante.accounts.names import NO_REASON, resolve_agent_id
+from restante.accounts.names import NO_REASON
 from restante.bulk.jobs import BulkRequest
-from restante.errors import PayloadTooLarge, ValidationFailed
+from restante.errors import PayloadTooLarge, ValidationFailed, move_pointers
 from restante.ids import Prefix, decode_id
+from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, InvalidFilter
 from restante.models.bulk import BulkAction
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
-from restante.quarantine.selection import MAX_JOB_EVENTS, FailureFilter
+from restante.quarantine.selection import MAX_JOB_EVENTS
 
 router = Router(admin, tag="Quarantine")
 
 
-UNKNOWN_ID = bytes(16)
-"""An ID that matches no project."""
-
-
-class QuarantineFilterFields(BaseModel):
-    """The filter fields that a query and a body share. An event must match all that are given."""
-
-    failure_signature: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = Field(
-        default=None, description="Filter by the `failure_signature` of a failure group."
-    )
-    recipient_id: fields.AgentAddress | None = Field(
-        default=None, description="Filter by agent name or ID."
-    )
-    project: fields.Slug | None = Field(default=None, description="Filter by project slug.")
-    code: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
-        None, description="Filter by the `code` of the last error."
-    )
-    quarantine_reason: Annotated[str, Field(max_length=32)] | None = Field(
-        None,
-        description="Filter by reason: `attempts_exhausted`, `release_loop`, `rejected` or `loop`.",
-    )
-    since: fields.Timestamp | None = Field(
-        None, description="Select events that were quarantined at this time or later (RFC 3339)."
-    )
-    until: fields.Timestamp | None = Field(
-        None, description="Select events that were quarantined before this time (RFC 3339)."
-    )
-
-    def to_filter(self, session: Session, principal: Principal) -> FailureFilter:
-        """Convert the fields to a filter. An unknown project or recipient matches no events."""
-        project_id = None
-        if self.project is not None:
-            project = principal.projects.get(self.project)
-            project_id = UNKNOWN_ID if project is None else project.id
-        recipient_id = None
-        if self.recipient_id is not None:
-            recipient_id = resolve_agent_id(session, principal.tenant_id, self.recipient_id)
-        as_given = QuarantineFilterFields.model_fields.keys() - {"recipient_id", "project"}
-        filters = self.model_dump(include=as_given)
-        return FailureFilter(recipient_id=recipient_id, project_id=project_id, **filters)
-
-
-class QuarantineQuery(QuarantineFilterFields, fields.ListQuery):
+class QuarantineQuery(declare_filters(QUARANTINE_FILTERS), fields.ListQuery):  # type: ignore[misc]  # generated base
     """The query parameters that select a page of quarantined events."""
 
 
@@ -160,7 +120,11 @@ def list_quarantined_events(
     session: Session, call: ApiRequest, query: QuarantineQuery
 ) -> ApiResponse[QuarantinePage]:
     """Return a page of quarantined events, with the failure groups on the first page."""
-    caller, event_filter = call.admin, query.to_filter(session, call.principal)
+    caller = call.admin
+    try:
+        event_filter = read_filter(session, caller.tenant_id, QUARANTINE_FILTERS, query)
+    except InvalidFilter as error:
+        raise move_pointers(error, "", instead_of="/filter/") from None
     events, next_page_token = list_quarantined(session, caller, event_filter, **query.paging)
     groups = [] if query.page_token is not None else list_groups(session, caller, event_filter)
     return ApiResponse(
@@ -177,7 +141,7 @@ def _serialize_group(group: FailureCause) -> dict[str, Any]:
     return FailureGroup.of(group, count=count, capped=group.count > count).to_dict()
 
 
-class QuarantineFilter(QuarantineFilterFields, fields.RequestModel):
+class QuarantineFilter(declare_filters(QUARANTINE_FILTERS), fields.RequestModel):  # type: ignore[misc]  # generated base
     """A filter. An event must match all given fields, and `{}` matches every event now in quarantine."""
 
 
@@ -220,7 +184,9 @@ class BulkFields(fields.RequestModel):
     ) -> BulkRequest:
         """Convert the body to a job request. `options` are the fields that only some actions take."""
         if self.filter is not None:
-            selection: Any = self.filter.to_filter(session, principal)
+            selection: Any = read_filter(
+                session, principal.tenant_id, QUARANTINE_FILTERS, self.filter
+            )
         else:
             selection = [decode_id(Prefix.EVENT, event_id) for event_id in self.event_ids or ()]
         return BulkRequest(

@@ -14,8 +14,9 @@ from werkzeug.utils import find_modules
 
 from blueprints.console.callbacks import callback_health
 from blueprints.console.callbacks.callback_status import callback_status_label
-from blueprints.console.common import errors, filter_bar, filters, layout, responses
+from blueprints.console.common import errors, filter_bar, filters, layout, responses, return_link
 from blueprints.console.common.cookies import FlashSessionInterface
+from blueprints.console.common.event_selection import FILTER_LABELS
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
 from blueprints.console.tenant import audit
@@ -76,10 +77,13 @@ def install(app: Flask) -> None:
     app.jinja_env.globals.update(
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,
+        build_list_url=return_link.build_list_url,
+        filter_labels=FILTER_LABELS,
         providers=PROVIDERS,
         actor_labels=audit.ACTOR_LABELS,
     )
     app.jinja_env.tests["event_id"] = filters.is_event_id
+    app.url_defaults(return_link.add_return_url)
     app.session_interface = FlashSessionInterface()
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

@@ -16,9 +16,10 @@ from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.responses import MAX_URL_LENGTH, safe_next_url
 from restante.ids import Prefix
+from restante.inbox.reading.event_filter import EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, search_errors
-from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.event_conditions import EventKey
 from restante.reporting.event_labels import load_labels
 from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate

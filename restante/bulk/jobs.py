@@ -19,18 +19,14 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action, AuditOutcome
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
+from restante.inbox.reading.event_filter import EventFilter
 from restante.inbox.reading.presence import get_presences
 from restante.models.accounts import Client, ClientStatus
 from restante.models.audit import AuditEntry
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_amended_payload, check_may_amend
-from restante.quarantine.selection import (
-    BulkSelection,
-    FailureFilter,
-    select_by_filter,
-    select_by_ids,
-)
+from restante.quarantine.selection import BulkSelection, select_by_filter, select_by_ids
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows, get_or_raise, insert_many
 from restante.storage.pagination import Page, fetch_page
@@ -67,7 +63,7 @@ class BulkRequest:
     """
 
     action: BulkAction
-    chosen: FailureFilter | BulkSelection | Sequence[bytes | None]
+    chosen: EventFilter | BulkSelection | Sequence[bytes | None]
     reason: str
     force: bool = False
     amended_payload: bytes | None = None
@@ -243,7 +239,7 @@ def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -
         check_may_amend(session, admin)
     if isinstance(request.chosen, BulkSelection):
         return request.chosen
-    if isinstance(request.chosen, FailureFilter):
+    if isinstance(request.chosen, EventFilter):
         found = select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
     else:
         found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)

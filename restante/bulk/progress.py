@@ -11,12 +11,17 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.bulk.jobs import QUARANTINE_ACTIONS
+from restante.inbox.reading.event_filter import EventFilter
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.models.inbox import EventFailure
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import CauseCount
-from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
+from restante.quarantine.selection import (
+    EVENT_TYPE,
+    build_failure_conditions,
+    was_quarantined_by,
+)
 from restante.storage.clock import database_now
 
 MAX_JOBS = 20
@@ -53,7 +58,7 @@ class JobProgress:
 def list_job_progress(
     session: Session,
     admin: AdminCaller,
-    target: FailureFilter | Sequence[bytes | None] | None = None,
+    target: EventFilter | Sequence[bytes | None] | None = None,
     *,
     job_id: bytes | None = None,
 ) -> list[JobProgress]:
@@ -90,7 +95,7 @@ def list_job_progress(
 
 
 def _select_causes(
-    now: datetime, job: BulkJob, target: FailureFilter | Sequence[bytes | None] | None
+    now: datetime, job: BulkJob, target: EventFilter | Sequence[bytes | None] | None
 ) -> AnySelect:
     next_items = (
         select(BulkJobItem.event_id)
@@ -112,8 +117,8 @@ def _select_causes(
         .where(was_quarantined_by(job.created_at, now))
         .group_by(EventFailure.failure_signature)
     )
-    if isinstance(target, FailureFilter):
-        query = query.where(*target.conditions())
+    if isinstance(target, EventFilter):
+        query = query.where(*build_failure_conditions(target))
     elif target is not None:
         query = query.where(EventFailure.event_id.in_([item for item in target if item]))
     return query

@@ -19,11 +19,16 @@ from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.error_masks import mask_variables
 from restante.inbox.events.error_text import clean_error, summarize_error
+from restante.inbox.reading.event_filter import EventFilter
 from restante.models.inbox import EventFailure
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
-from restante.quarantine.selection import EVENT_SENDER, EVENT_TYPE, FailureFilter
+from restante.quarantine.selection import (
+    EVENT_SENDER,
+    EVENT_TYPE,
+    choose_index_hint,
+)
 from restante.storage.repeated_select import RepeatedSelect
 
 MAX_GROUPS = 100
@@ -59,7 +64,7 @@ class FailureCause(CauseCount):
     recipient_id: str
 
 
-def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) -> list[FailureCause]:
+def list_groups(session: Session, admin: AdminCaller, filters: EventFilter) -> list[FailureCause]:
     """Return up to MAX_GROUPS causes that match the filter, most frequent first."""
     admin.require(Permission.QUARANTINE_READ)
     tenant_id, failure = admin.tenant_id, EventFailure
@@ -100,13 +105,13 @@ def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) ->
 def mark_variants(
     session: Session,
     admin: AdminCaller,
-    filters: FailureFilter,
+    filters: EventFilter,
     causes: Sequence[FailureCause],
 ) -> list[FailureCause]:
     """Return the causes with `has_variants` set, judging by the latest events of each."""
     if not (names := [cause.failure_signature for cause in causes if cause.count > 1]):
         return list(causes)
-    hint = replace(filters, failure_signature=names[0]).index_hint()
+    hint = choose_index_hint(replace(filters, failure_signature=names[0]))
     latest = RepeatedSelect(
         _select_latest(admin, filters, VARIANT_SCAN_LIMIT)
         .with_only_columns(EventFailure.message)
@@ -137,7 +142,7 @@ def describe_differences(causes: Sequence[FailureCause]) -> dict[str, str]:
     return differences
 
 
-def _select_latest(admin: AdminCaller, filters: FailureFilter, limit: int) -> AnySelect:
+def _select_latest(admin: AdminCaller, filters: EventFilter, limit: int) -> AnySelect:
     """Build a query for the signature, time and id of the latest matching events."""
     columns = (EventFailure.failure_signature, EventFailure.quarantined_at, EventFailure.event_id)
     query = select_failures(admin.tenant_id, filters, *columns)
@@ -157,7 +162,7 @@ class CauseBreakdown:
     senders: list[tuple[str, int]]
 
 
-def load_breakdown(session: Session, admin: AdminCaller, filters: FailureFilter) -> CauseBreakdown:
+def load_breakdown(session: Session, admin: AdminCaller, filters: EventFilter) -> CauseBreakdown:
     """Count the latest BREAKDOWN_SIZE events that match the filter, by inbox and by sender."""
     admin.require(Permission.QUARANTINE_READ)
     latest = _select_latest(admin, filters, BREAKDOWN_SIZE)

@@ -9,9 +9,10 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
+from restante.inbox.reading.event_filter import EventFilter
 from restante.models.inbox import EventFailure
 from restante.quarantine.causes import list_groups
-from restante.quarantine.selection import FailureFilter
+from restante.quarantine.selection import choose_index_hint
 from restante.storage.text import contains_text
 
 SCAN_LIMIT = 300
@@ -47,7 +48,7 @@ def search_errors(
             encode_id(Prefix.EVENT, cause.sample_id),
             is_quarantined=True,
         )
-        for cause in list_groups(session, admin, FailureFilter())
+        for cause in list_groups(session, admin, EventFilter())
         if text.lower() in f"{cause.code}\n{cause.message}".lower()
     }
     failure = EventFailure
@@ -55,7 +56,7 @@ def search_errors(
     for is_quarantined, condition in ((True, at.is_not(None)), (False, at.is_(None))):
         latest = (
             select(failure.failure_signature, failure.code, failure.message, failure.event_id)
-            .with_hint(EventFailure, FailureFilter().index_hint(), "mysql")
+            .with_hint(EventFailure, choose_index_hint(EventFilter()), "mysql")
             .where(failure.tenant_id == admin.tenant_id, condition)
             .order_by(at.desc())
             .limit(SCAN_LIMIT)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -16,11 +15,12 @@ from restante.ids import Prefix, encode_id
 from restante.inbox.events import failures, lookup
 from restante.inbox.events.envelope import build_event_fields, serialize_event
 from restante.inbox.events.lookup import RowWithPayload, StoredRow
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import State
 from restante.models.inbox import EventFailure
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.quarantine.selection import FailureFilter
+from restante.quarantine.selection import build_failure_conditions, choose_index_hint
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante.storage.loading import select_count
@@ -41,7 +41,7 @@ def count_quarantined(
 
 @lru_cache  # Every page of the console shows this count.
 def _select_count(tenant_id: bytes, failure_signature: str | None, limit: int) -> Select[int]:
-    filters = FailureFilter(failure_signature=failure_signature)
+    filters = EventFilter(failure_signature=failure_signature)
     query = select_failures(tenant_id, filters, EventFailure.quarantined_at)
     return select_count(query.limit(limit))
 
@@ -49,7 +49,7 @@ def _select_count(tenant_id: bytes, failure_signature: str | None, limit: int) -
 def list_quarantined(
     session: Session,
     admin: AdminCaller,
-    filters: FailureFilter,
+    filters: EventFilter,
     *,
     limit: int,
     token: str | None = None,
@@ -61,9 +61,7 @@ def list_quarantined(
         PageTokenInvalid: The token does not belong to this list.
     """
     admin.require(Permission.QUARANTINE_READ)
-    # The token ignores `since`, because a relative range such as "the last hour" moves between
-    # pages.
-    list_key = ("quarantined", admin.tenant_id.hex(), repr(replace(filters, since=None)))
+    list_key = ("quarantined", admin.tenant_id.hex(), filters.page_key)
     position = pagination.decode(session, list_key, token)
     at = EventFailure.quarantined_at
     signature = EventFailure.failure_signature
@@ -100,13 +98,13 @@ def list_quarantined(
     return Page(events, pagination.paginate(session, list_key, rows, limit, list).next_token)
 
 
-def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> AnySelect:
+def select_failures(tenant_id: bytes, filters: EventFilter, *columns: Any) -> AnySelect:
     """Select columns of the matching quarantined events, through the index that suits the filter."""
     return (
         select(*columns)
-        .with_hint(EventFailure, filters.index_hint(), "mysql")
+        .with_hint(EventFailure, choose_index_hint(filters), "mysql")
         .where(EventFailure.tenant_id == tenant_id, EventFailure.quarantined_at.is_not(None))
-        .where(*filters.conditions())
+        .where(*build_failure_conditions(filters))
     )
 
 

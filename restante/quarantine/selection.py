@@ -13,21 +13,23 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import ColumnElement, false, select
+from sqlalchemy import ColumnElement, select
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
+from restante.inbox.events.envelope import has_field
 from restante.inbox.events.failures import OVERALL_OUTCOME
 from restante.inbox.events.indexes import without_index
+from restante.inbox.reading.event_filter import EventFilter
 from restante.inbox.state.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.models.accounts import Client
-from restante.models.inbox import EventFailure, Inbox, InboxEvent, OrderingKey
+from restante.models.inbox import EventContent, EventFailure, Inbox, InboxEvent, OrderingKey
 from restante.models.types import AnySelect, not_null
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.numbering import Numbering, count_positions
-from restante.storage.text import contains_text
+from restante.storage.text import equals_text
 
 MAX_JOB_EVENTS = 10_000
 """The maximum number of events in one job. A larger selection is marked as `capped`.
@@ -53,6 +55,16 @@ EVENT_TYPE, EVENT_SENDER = (
     for column in _EVENT.c["type", "sender"]
 )
 """The type and the sender of the event, in a query on `event_failure`."""
+_EVENT_ENVELOPE = (
+    select(EventContent.envelope)
+    .where(
+        _EVENT.c.event_id == EventFailure.event_id,
+        EventContent.recipient_id == _EVENT.c.recipient_id,
+        EventContent.sequence_number == _EVENT.c.sequence_number,
+    )
+    .correlate(EventFailure)
+    .scalar_subquery()
+)
 _IS_EVENTS_KEY = [c == InboxEvent.__table__.c[c.name] for c in OrderingKey.__table__.primary_key]
 _LAST_POSITION = select(OrderingKey.ordering_sequence).where(*_IS_EVENTS_KEY).scalar_subquery()
 
@@ -75,61 +87,41 @@ class SelectedEventRow(NamedTuple):
     last_position: int | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FailureFilter:
-    """Conditions that quarantined events must all match. `until` is exclusive. Times are UTC.
+def choose_index_hint(filters: EventFilter) -> str:
+    """Return the hint for the index that has the matching failures in time order."""
+    by_filter = {
+        "inbox": filters.recipient_id,  # This index also contains the signature.
+        "signature": filters.failure_signature,
+        "project": filters.project_id,
+        "reason": filters.quarantine_reason,
+    }
+    name = next((name for name, value in by_filter.items() if value), "time")
+    return f"FORCE INDEX (ix_restante_event_failure_by_{name})"
 
-    Attributes:
-        code: The exact error code.
-        error_text: A part of the error code or message, in any case.
-        sender: The sender's name when it published the event.
-    """
 
-    failure_signature: str | None = None
-    recipient_id: bytes | None = None
-    project_id: bytes | None = None
-    code: str | None = None
-    error_text: str | None = None
-    type: str | None = None
-    sender: str | None = None
-    quarantine_reason: str | None = None
-    since: datetime | None = None
-    until: datetime | None = None
-
-    def index_hint(self) -> str:
-        """Return the hint for the index that has the matching events in time order."""
-        by_filter = {
-            "inbox": self.recipient_id,  # This index also contains the signature.
-            "signature": self.failure_signature,
-            "project": self.project_id,
-            "reason": self.quarantine_reason,
-        }
-        name = next((name for name, value in by_filter.items() if value), "time")
-        return f"FORCE INDEX (ix_restante_event_failure_by_{name})"
-
-    def conditions(self) -> list[ColumnElement[bool]]:
-        """Return the filter as SQL conditions on `event_failure`."""
-        column = EventFailure
-        # These columns are ASCII, and the database rejects comparisons with other text.
-        if not f"{self.failure_signature}{self.quarantine_reason}".isascii():
-            return [false()]
-        equal = (
-            (column.failure_signature, self.failure_signature),
-            (column.recipient_id, self.recipient_id),
-            (column.project_id, self.project_id),
-            (column.code, self.code),
-            (column.quarantine_reason, self.quarantine_reason),
-            (EVENT_TYPE, self.type or None),
-            (EVENT_SENDER, self.sender or None),
-        )
-        found = [name == value for name, value in equal if value is not None]
-        if text := self.error_text:
-            found.append(contains_text(column.code, text) | contains_text(column.message, text))
-        if self.since is not None:
-            found.append(column.quarantined_at >= self.since)
-        if self.until is not None:
-            found.append(column.quarantined_at < self.until)
-        return found
+def build_failure_conditions(filters: EventFilter) -> list[ColumnElement[bool]]:
+    """Return the `QUARANTINE_FILTERS` as SQL conditions on `event_failure`."""
+    failure = EventFailure
+    keys = (
+        (failure.failure_signature, filters.failure_signature),
+        (failure.recipient_id, filters.recipient_id),
+        (failure.project_id, filters.project_id),
+        (failure.quarantine_reason, filters.quarantine_reason),
+    )
+    texts = (
+        (failure.code, filters.code),
+        (EVENT_TYPE, filters.type),
+        (EVENT_SENDER, filters.sender),
+    )
+    conditions = [column == value for column, value in keys if value is not None]
+    conditions += [equals_text(column, text) for column, text in texts if text is not None]
+    if filters.sender_id is not None:
+        conditions.append(has_field(_EVENT_ENVELOPE, "id", filters.sender_id))
+    if filters.since is not None:
+        conditions.append(failure.quarantined_at >= filters.since)
+    if filters.until is not None:
+        conditions.append(failure.quarantined_at < filters.until)
+    return conditions
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,16 +162,20 @@ class BulkSelection:
 
 
 def select_by_filter(
-    session: Session, tenant_id: bytes, filters: FailureFilter, *, to_run: bool
+    session: Session, tenant_id: bytes, filters: EventFilter, *, to_run: bool
 ) -> BulkSelection:
     """Select up to MAX_JOB_EVENTS of the tenant's quarantined events that match the filter.
 
     If `to_run` is true, the events will run again, so superseded events are excluded.
     """
-    query = _select_quarantined(EventFailure.tenant_id == tenant_id, *filters.conditions())
+    query = _select_quarantined(
+        EventFailure.tenant_id == tenant_id, *build_failure_conditions(filters)
+    )
     if to_run:
         query = query.where(EventFailure.superseded_by.is_(None))
     rows = _load_rows(session, query.limit(MAX_JOB_EVENTS + 1))
+    if not rows:
+        filters.check_sender()
     return _build_selection(
         session, rows[:MAX_JOB_EVENTS], to_run=to_run, capped=len(rows) > MAX_JOB_EVENTS
     )

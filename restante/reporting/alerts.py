@@ -28,6 +28,7 @@ from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
 from restante.inbox.events.indexes import AT_ONCE, select_events
 from restante.inbox.leasing.claim_order import select_claimable
+from restante.inbox.reading.event_filter import EventFilter
 from restante.inbox.reading.stuck_events import StuckEvent, list_stuck_events
 from restante.inbox.state.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.lifecycle import ClaimEnd, State, Status
@@ -49,7 +50,6 @@ from restante.models.stats import Sample
 from restante.models.types import not_null
 from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
-from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
 from restante.reporting.outboxes import list_failing_outboxes
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_tenant
@@ -282,7 +282,7 @@ def load_alerts(
     A caller that has already counted the unroutable assignments passes the count in `unroutable`.
     """
     admin.require(Permission.EVENTS_READ)
-    groups = list_groups(session, admin, FailureFilter())
+    groups = list_groups(session, admin, EventFilter())
     causes = [c for c in groups[:MAX_CAUSES] if c.count >= MINOR_CAUSE_SHARE * groups[0].count]
     if len(groups) == len(causes) + 1:  # Merging a single cause would save no row.
         causes = groups

@@ -16,11 +16,16 @@ from sqlalchemy import Subquery, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting import event_search
-from restante.reporting.event_filter import HAS_FAILED, EventFilter, select_effective_state
+from restante.reporting.event_conditions import (
+    HAS_FAILED,
+    build_conditions,
+    select_effective_state,
+)
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
 
@@ -100,7 +105,7 @@ def _select_matches(
         candidates = _select_first_events(tenant_id, filters)
     is_exact = count_rows(session, select(candidates)) <= event_search.SCAN_LIMIT
     query = event_search.select_among(candidates, tenant_id, filters)
-    return query.where(*filters.conditions(now)).order_by(None), is_exact
+    return query.where(*build_conditions(filters, now)).order_by(None), is_exact
 
 
 def _select_first_events(tenant_id: bytes, filters: EventFilter) -> Subquery:

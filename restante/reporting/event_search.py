@@ -8,7 +8,7 @@ unfinished status that at most `SCAN_LIMIT` events have. Archived events are not
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import Subquery, select, union_all
@@ -18,6 +18,7 @@ from restante.accounts.admin import AdminCaller
 from restante.inbox.events import indexes
 from restante.inbox.events.publication import hash_key
 from restante.inbox.events.rows import join_content, select_by_event_id
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import PENDING_STATES, Status
 from restante.models.inbox import (
     EventCopy,
@@ -32,8 +33,7 @@ from restante.models.inbox import (
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
-from restante.quarantine.selection import FailureFilter
-from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.event_conditions import EventKey, build_conditions, get_table
 from restante.reporting.inbox_events import (
     INBOX_COLUMNS,
     SCHEDULED_COLUMNS,
@@ -110,7 +110,7 @@ def search_matches(
     admin.require(Permission.EVENTS_READ)
     tenant_id, last = admin.tenant_id, None
     candidates = select_candidates(tenant_id, filters)
-    conditions = filters.conditions(database_now(session))
+    conditions = build_conditions(filters, database_now(session))
     if candidates is not None and count_rows(session, select(candidates)) <= SCAN_LIMIT:
         query = select_among(candidates, tenant_id, filters, after)
     else:
@@ -131,7 +131,8 @@ def select_in_order(
     The query follows an index. Scheduled events come soonest first, and all others newest first.
     With `by_id`, the caller joins it to a list of event IDs, and the database sorts those events.
     """
-    table, event = filters.table, filters.table.c
+    table = get_table(filters)
+    event = table.c
     owner = "tenant_id" if filters.recipient_id is None else "recipient_id"
     at = event.available_at if table is InboxEvent.__table__ else event.due_at
     index = f"ix_{table.name}_{owner}_{at.name}_event_id"
@@ -175,7 +176,7 @@ def limit_to_step(
     if len(edge) < 2:
         return query, None
     (at, event_id), last = query.selected_columns, EventKey(*edge[0])
-    if filters.table is ScheduledEvent.__table__:
+    if get_table(filters) is ScheduledEvent.__table__:
         is_within = (at < last.available_at) | (event_id <= last.event_id)
         return query.where(at <= last.available_at, is_within), last
     is_within = (at > last.available_at) | (event_id >= last.event_id)
@@ -186,7 +187,7 @@ def select_among(
     candidates: Subquery, tenant_id: bytes, filters: EventFilter, after: EventKey | None = None
 ) -> AnySelect:
     """Select as `select_in_order` does, but read only the events whose IDs `candidates` lists."""
-    table = filters.table
+    table = get_table(filters)
     index = "uq_restante_agent_inbox_event_id" if table is InboxEvent.__table__ else "PRIMARY"
     return (
         select_in_order(tenant_id, filters, after, by_id=True)
@@ -210,8 +211,10 @@ def select_candidates(tenant_id: bytes, filters: EventFilter) -> Subquery | None
         family = select(correlated.limit(SCAN_LIMIT + 1).subquery()).cte(recursive=True)
         copies = select(EventCopy.event_id).where(EventCopy.original_id == family.c.event_id)
         parts = [select(family.union(copies))]
-    elif filters.cause or filters.status is Status.QUARANTINED:
-        failures = FailureFilter(failure_signature=filters.cause, recipient_id=filters.recipient_id)
+    elif filters.failure_signature or filters.status is Status.QUARANTINED:
+        failures = EventFilter(
+            failure_signature=filters.failure_signature, recipient_id=filters.recipient_id
+        )
         parts = [select_failures(tenant_id, failures, EventFailure.event_id)]
     elif filters.status in (Status.PENDING, Status.CLAIMED):
         # An event whose lease has expired is pending, but may still have its lease entry.
@@ -255,8 +258,7 @@ def decode_position(
 
 
 def _list_key(admin: AdminCaller, filters: EventFilter) -> tuple[str, ...]:
-    # A relative range such as "the last hour" moves between pages.
-    return "events", admin.tenant_id.hex(), repr(replace(filters, since=None))
+    return "events", admin.tenant_id.hex(), filters.page_key
 
 
 def load_events(

@@ -36,7 +36,7 @@ from restante.models.inbox import (
 )
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.reporting.event_filter import EventKey
+from restante.reporting.event_conditions import EventKey
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.storage import pagination
 from restante.storage.clock import database_now

@@ -21,12 +21,13 @@ from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.page_size import fit_page
 from restante.inbox.events.rows import join_content, select_by_event_id
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload, ScheduledEvent
 from restante.permissions.roles import Permission
 from restante.reporting import event_search
+from restante.reporting.event_conditions import EventKey
 from restante.reporting.event_detail import redact_payload
-from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.payload_query import PayloadQuery
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database

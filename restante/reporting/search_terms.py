@@ -14,10 +14,11 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.publication import hash_key
 from restante.inbox.events.rows import join_content
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, EventCorrelation, InboxEvent, ScheduledEvent
 from restante.permissions.roles import Permission
-from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.event_conditions import EventKey
 from restante.reporting.event_search import limit_to_step, select_in_order
 from restante.storage.text import contains_text
 

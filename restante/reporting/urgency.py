@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.inbox.events.failures import LEASE_EXPIRED
+from restante.inbox.reading.event_filter import EventFilter
 from restante.inbox.reading.stuck_events import StuckEvent
 from restante.inbox.state.outages import LONG_OUTAGE
 from restante.lifecycle import ENDED_STATES, Status
@@ -23,7 +24,6 @@ from restante.models.outboxes import OutboxReport
 from restante.models.types import not_null
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
-from restante.quarantine.selection import FailureFilter
 from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, SCAN_LIMIT, load_near_expiries
 from restante.reporting.inboxes import InboxOverview
 from restante.storage.clock import database_now
@@ -93,7 +93,7 @@ class Urgency:
         if cause.code != LEASE_EXPIRED.code:
             return True
         of_cause, failure = (
-            FailureFilter(failure_signature=cause.failure_signature),
+            EventFilter(failure_signature=cause.failure_signature),
             EventFailure,
         )
         query = select_failures(

@@ -97,7 +97,7 @@ def command(name: str | None = None, **options: Any) -> Callable[[Callback], Com
 
 def _name_parameter(pointer: str) -> str:
     """Return the option or argument behind a JSON pointer: `--grant` for `/grants/0`."""
-    field = pointer.lstrip("/").partition("/")[0]
+    field = pointer.removeprefix("/filter/").lstrip("/").partition("/")[0]
     for parameter in click.get_current_context().command.params:
         if parameter.name == field:
             is_argument = isinstance(parameter, click.Argument) and parameter.metavar

@@ -12,14 +12,16 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest, JobPreview
-from restante.bulk.waiting_events import WaitingFilter, check_names, select_waiting
+from restante.bulk.waiting_events import select_waiting
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.inbox.reading.event_filter import CANCEL_FILTERS
 from restante.models.accounts import ClientStatus
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante_server.cli import base
 from restante_server.cli.accounts import get_agent
+from restante_server.cli.event_filters import filter_options, read_filter
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
@@ -95,19 +97,12 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
 @event.command(
     "cancel",
     examples=[
-        "restante event cancel --tenant acme --producer ci --dry-run",
-        'restante event cancel --tenant acme --producer ci\n--reason "A faulty release"',
+        "restante event cancel --tenant acme --sender ci --dry-run",
+        'restante event cancel --tenant acme --sender ci\n--reason "A faulty release"',
     ],
 )
 @base.tenant_option
-@click.option("--recipient", metavar="AGENT", help="Only events for this agent (name or ID).")
-@click.option(
-    "--producer",
-    metavar="NAME",
-    help="Only events from this agent, service or source (name or ID).",
-)
-@click.option("--project", metavar="SLUG", help="Only events in this project.")
-@click.option("--type", metavar="TYPE", help="Only events of exactly this type.")
+@filter_options(CANCEL_FILTERS)
 @erasure_reason_option
 @click.option("--dry-run", is_flag=True, help="Count the events, but change nothing.")
 def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) -> None:
@@ -117,18 +112,11 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
     that are published after the command has started.
     """
     if all(value is None for value in filters.values()):
-        raise click.UsageError(
-            "Pass at least one of --recipient, --producer, --project and --type."
-        )
-    for name, value in filters.items():
-        # An unset shell variable must not widen the selection.
-        if value is not None and not (value and value.isprintable()):
-            raise click.BadParameter("It must be printable and not empty.", param_hint=f"--{name}")
+        raise click.UsageError("Pass at least one filter, such as --recipient, --sender or --type.")
     job: BulkJob | JobPreview
-    chosen = WaitingFilter(**filters)
     with open_database() as database, Progress("Selecting events") as progress:
         admin = database.run(lambda session: get_admin_caller(session, tenant))
-        database.run(lambda session: check_names(session, admin.tenant_id, chosen))
+        chosen = database.run(lambda session: read_filter(session, admin, CANCEL_FILTERS, filters))
         selection = select_waiting(database, admin, chosen)
         request = BulkRequest(action=BulkAction.CANCEL, chosen=selection, reason=reason)
         if dry_run:

@@ -7,7 +7,6 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -17,32 +16,29 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
-from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest, JobPreview
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.error_text import summarize_error
+from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, EventFilter
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.models.members import Role
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import VisibleContent, inspect_event, read_content
 from restante.reporting.event_labels import load_labels
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from restante_server.cli import base, output
-from restante_server.cli.accounts import get_agent
+from restante_server.cli.event_filters import filter_options, read_filter
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import get_admin_caller, open_database, run_as_admin
 from restante_server.escaping import escape_unprintable
 
-QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
 MAX_LISTED_MESSAGE_LENGTH = 60
-_SECONDS_BY_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _LISTED_FIELDS = (
     "event_id",
     "type",
@@ -56,57 +52,10 @@ _LISTED_FIELDS = (
 _REDACTED_VALUE = re.compile(f"{MARK}([^{MARK}]*){MARK}")
 
 
-def _parse_time(_: click.Context, __: click.Parameter, text: str | None) -> datetime | None:
-    if text is None:
-        return None
-    try:
-        if age := re.fullmatch(r"(\d+)([smhd])", text):
-            at = datetime.now(UTC) - timedelta(seconds=int(age[1]) * _SECONDS_BY_UNIT[age[2]])
-        else:
-            at = datetime.fromisoformat(text)
-        return at.astimezone(UTC).replace(tzinfo=None) if at.tzinfo else at
-    except (ValueError, OverflowError):
-        raise click.BadParameter(
-            f"{text!r} is not a time such as 2026-03-01 or 2026-03-01T14:00:00Z, or an age such as "
-            "30m, 1h or 7d."
-        ) from None
-
-
-filter_options = base.combine_options(
-    click.option("--agent", metavar="AGENT", help="Only events of this agent, by name or ID."),
-    click.option("--project", metavar="SLUG", help="Only events in this project."),
-    click.option("--code", metavar="CODE", help="Only events whose last error has this code."),
-    click.option(
-        "--failure-signature",
-        metavar="HASH",
-        help="Only events that failed in the same way. `show` prints an event's signature.",
-    ),
-    click.option(
-        "--quarantine-reason",
-        type=click.Choice(QUARANTINE_REASONS),
-        help="Only events that were quarantined for this reason.",
-    ),
-    click.option(
-        "--since",
-        metavar="TIME",
-        callback=_parse_time,
-        help="Only events quarantined at this time or later. Give a time (in UTC unless it has an "
-        "offset), or an age such as 30m, 1h or 7d.",
-    ),
-    click.option(
-        "--until",
-        metavar="TIME",
-        callback=_parse_time,
-        help="Only events quarantined before this time.",
-    ),
-)
-"""The options that select events. An event must match all that are given."""
-
-
 bulk_options = base.combine_options(
     base.tenant_option,
     click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
-    filter_options,
+    filter_options(QUARANTINE_FILTERS),
     click.option("--all", "select_all", is_flag=True, help="Select every quarantined event."),
     base.reason_option("An explanation for the audit log and for the timeline of each event."),
     click.option("--dry-run", is_flag=True, help="Count the events, but change nothing."),
@@ -119,9 +68,9 @@ def quarantine() -> None:
     """Triage failed events (the dead-letter queue)."""
 
 
-@quarantine.command("list", examples=["restante quarantine list --tenant acme --agent packer"])
+@quarantine.command("list", examples=["restante quarantine list --tenant acme --recipient packer"])
 @base.tenant_option
-@filter_options
+@filter_options(QUARANTINE_FILTERS)
 @base.pagination_options
 def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -> None:
     """List quarantined events, latest first.
@@ -130,7 +79,7 @@ def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -
     """
 
     def work(session: Session, admin: AdminCaller) -> Page[dict[str, Any]]:
-        chosen = _build_filter(session, admin, **filters)
+        chosen = read_filter(session, admin, QUARANTINE_FILTERS, filters)
         page = list_quarantined(
             session, admin, chosen, limit=limit, token=token, with_payloads=False
         )
@@ -272,20 +221,6 @@ def discard(**options: Any) -> None:
     _run_bulk_action(partial(BulkRequest, action=BulkAction.DISCARD), **options)
 
 
-def _build_filter(
-    session: Session, admin: AdminCaller, *, agent: str | None, project: str | None, **fields: Any
-) -> FailureFilter:
-    """Convert the options to a filter. A misspelled name is an error instead of an empty result."""
-    if agent is not None:
-        fields["recipient_id"] = get_agent(session, admin, agent).id
-    if project is not None:
-        found = load_projects(session, admin.tenant_id).get(project)
-        if found is None:
-            raise NotFound(f"No project in this tenant has the slug {project!r}.")
-        fields["project_id"] = found.id
-    return FailureFilter(**fields)
-
-
 def _run_bulk_action(
     build_request: Callable[..., BulkRequest],
     *,
@@ -301,12 +236,11 @@ def _run_bulk_action(
 
     def prepare(session: Session) -> tuple[AdminCaller, BulkRequest, JobPreview]:
         admin = get_admin_caller(session, tenant)
-        chosen: FailureFilter | list[bytes | None] = [decode_id(Prefix.EVENT, e) for e in event_ids]
+        chosen: EventFilter | list[bytes | None] = [decode_id(Prefix.EVENT, e) for e in event_ids]
         if not event_ids:
             # An event that fails again while the command runs must not be selected a second time.
             now = database_now(session)
-            bounded = filters | {"until": min(filters["until"] or now, now)}
-            chosen = _build_filter(session, admin, **bounded)
+            chosen = read_filter(session, admin, QUARANTINE_FILTERS, filters).before(now)
         request = build_request(chosen=chosen, reason=reason or "Requested on the command line.")
         return admin, request, jobs.preview_job(session, admin, request)
 

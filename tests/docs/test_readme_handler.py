@@ -46,7 +46,7 @@ def test_handler_completes_the_event_with_the_accepted_reply(tmp_path: Path) -> 
         reload_until_visible(page.get_by_role("link", name=QUESTION))
         phone.accept("/questions", QUESTION, REPLY)
 
-        page.goto("/events?inbox=demo-agent&status=completed")
+        page.goto("/events?recipient=demo-agent&status=completed")
         link = reload_until_visible(page.get_by_role("link", name="Welcome")).get_attribute("href")
         (event_id,) = re.findall(r"evt_\w+", link or "")
         show = f". instance/demo-producer.env; .venv/bin/restante-agent receipt {event_id} --json"

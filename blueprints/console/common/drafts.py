@@ -9,7 +9,6 @@ from werkzeug.datastructures import MultiDict
 from blueprints.console.common.edit_form import FINGERPRINT_PREFIX, EditForm
 from blueprints.console.common.responses import referring_page
 from blueprints.console.common.user import current_user
-from blueprints.console.quarantine.filter import SELECTION_FIELDS
 from restante.members.drafts import Draft, read_draft, save_draft
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
@@ -60,11 +59,11 @@ def save_interrupted_bulk_form(session: Session, member: Member) -> str | None:
         The URL that resumes the form after sign-in, or None if the request is not a bulk form.
 
     """
-    if request.path not in map(url_for, BULK_FORMS.values()):
+    if request.path not in [url_for(endpoint, back=None) for endpoint in BULK_FORMS.values()]:
         return None
-    names = _BULK_FIELDS | SELECTION_FIELDS
     submitted: MultiDict[str, str] = request.values
-    fields = [(name, value) for name, value in submitted.items(multi=True) if name in names]
+    # A misspelled filter is saved too, because leaving it out would select more events.
+    fields = [(name, value) for name, value in submitted.items(multi=True) if name != "csrf"]
     draft_id = save_draft(session, member, Draft(_BULK_DRAFT, None, tuple(fields)))
     return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 

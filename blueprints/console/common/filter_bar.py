@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from datetime import timedelta
 from urllib.parse import urlencode
 
 from blueprints.console.common.forms import parse_datetime
@@ -15,7 +14,8 @@ def with_query(path: str, *parameters: Mapping[str, object]) -> str:
     """Return `path` with a query string. Later parameters win, and empty values are left out."""
     merged = {name: value for mapping in parameters for name, value in mapping.items()}
     query = urlencode({name: value for name, value in merged.items() if value}, errors="replace")
-    return f"{path}?{query}" if query else path
+    separator = "&" if "?" in path else "?"
+    return f"{path}{separator}{query}" if query else path
 
 
 def pair_with_labels(values: Iterable[str]) -> list[tuple[str, str]]:
@@ -23,12 +23,9 @@ def pair_with_labels(values: Iterable[str]) -> list[tuple[str, str]]:
     return [(str(value), str(value)) for value in values]
 
 
-def format_datetime_field(text: str, *, is_end: bool = False) -> str:
-    """Format a date or time for a `datetime-local` input, or return "" if it is invalid.
-
-    A date at the end of a range includes that day, so it becomes the following midnight.
-    """
-    at = parse_datetime(text, timedelta(days=1 if is_end else 0))
-    if at is None:
+def format_datetime_field(text: str) -> str:
+    """Format a time for a `datetime-local` input. Return "" for other text, such as a date or an age."""
+    at = parse_datetime(text)
+    if at is None or ":" not in text:
         return ""
     return at.isoformat(timespec="seconds" if at.second else "minutes")

@@ -14,6 +14,7 @@ from blueprints.api_common.call import request_id
 from blueprints.console.common import cookies, responses
 from blueprints.console.common.forms import new_form_key
 from blueprints.console.common.guard import login_required
+from blueprints.console.common.return_link import find_return_url
 from blueprints.console.common.user import current_user, is_local_demo
 from blueprints.console.login.passkey_forms import needs_passkey
 from restante.callbacks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
@@ -122,6 +123,7 @@ def build_template_context() -> dict[str, Any]:
         "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],
         "section": _SECTIONS.get(name, name),
         "current_url": current_url,
+        "return_url": find_return_url(),
         "poll_url": current_url if request.method == "GET" else None,
         "is_first_page": "page" not in request.values,
     }

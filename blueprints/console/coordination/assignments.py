@@ -8,8 +8,7 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.lookups import load_names
-from blueprints.console.quarantine.filter import UNKNOWN_ID
-from restante.accounts.names import find_agent_id_by_name
+from restante.accounts.names import resolve_agent_id
 from restante.coordination.assignment_listing import STATE_ORDER, list_assignments, read_assignment
 from restante.coordination.assignments import OPEN_STATES, cancel_assignment
 from restante.errors import EventFinal
@@ -33,9 +32,7 @@ def index(session: Session) -> str:
     admin, args = current_user.admin, request.args
     state = forms.read_state_filter(AssignmentState)
     agent = args.get("agent", "").strip()[:190]
-    agent_id = (
-        (find_agent_id_by_name(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
-    )
+    agent_id = resolve_agent_id(session, admin.tenant_id, agent) if agent else None
     page = list_assignments(
         session, admin, state=state, agent_id=agent_id, **forms.paging(PAGE_SIZE)
     )

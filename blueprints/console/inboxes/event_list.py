@@ -1,15 +1,8 @@
-"""The tenant's event list, with its filters, side panel, payload previews and payload search.
-
-`templates/console/macros/filters.html` documents the filters.
-"""
+"""The tenant's event list, with its filters, side panel, payload previews and payload search."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from datetime import timedelta
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -17,37 +10,31 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
+from blueprints.console.common.event_selection import (
+    TIME_RANGES,
+    EventSelection,
+    read_list_selection,
+)
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
-from blueprints.console.common.forms import INVALID_CHOICE, FormError, paging, parse_times
+from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.json_viewer import with_redaction_labels
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.sealed import seal, unseal
-from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
-from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.lifecycle import Status
+from restante.inbox.reading.event_filter import LIST_FILTERS
 from restante.permissions.roles import Permission
 from restante.reporting.event_counts import count_events
 from restante.reporting.event_detail import inspect_event, read_content
-from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_labels import load_labels
 from restante.reporting.event_search import SCAN_LIMIT, EventPage, list_tenant_events
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
 from restante.reporting.search_terms import list_recent_terms
-from restante.storage.clock import database_now
 from restante_server.extensions import app_state, run_transaction
 
-FILTER_FIELDS = (
-    *("inbox", "project", "state", "type", "sender", "correlation_id", "ordering_key", "cause"),
-    *("hours", "since", "until"),
-)
-MAX_VALUE_LENGTH = 320
-VERBATIM_FIELDS = ("correlation_id", "ordering_key")
-"""These may start or end with a space."""
 blueprint = Blueprint("event_list", __name__)
 
 PAGE_SIZE = 25
@@ -57,80 +44,14 @@ _PREVIEW_BYTES = 16 * PREVIEW_LENGTH
 _BEFORE_MATCH = 60
 
 
-@dataclass(frozen=True, slots=True)
-class ParsedFilter:
-    """The filter of the event list.
-
-    Attributes:
-        fields: The parameters that are set, as they appear in a URL.
-        names: The display names of the ids in `fields`.
-        errors: Errors by field. If there are any, the filter must not be used.
-    """
-
-    filter: EventFilter
-    fields: Mapping[str, str]
-    names: Mapping[str, str]
-    errors: Mapping[str, str]
-
-
-def _parse_filter(session: Session) -> ParsedFilter:
-    """Parse query parameters. An unknown inbox, project or sender matches no event."""
-    fields = {
-        name: (text if name in VERBATIM_FIELDS else text.strip())[:MAX_VALUE_LENGTH]
-        for name in FILTER_FIELDS
-        if (text := request.args.get(name, "")).strip()
-    }
-    if "since" in fields or "until" in fields:
-        fields.pop("hours", None)
-    tenant_id = current_user.admin.tenant_id
-    names = load_names(session, [fields.get("inbox"), fields.get("sender")])
-    recipient_id = project_id = None
-    if inbox := fields.get("inbox"):
-        recipient_id = (
-            decode_id(Prefix.AGENT, inbox)
-            if inbox in names
-            else find_agent_id_by_name(session, tenant_id, inbox)
-        ) or UNKNOWN_ID
-    if "project" in fields:
-        project = load_projects(session, tenant_id).get(fields["project"])
-        project_id = UNKNOWN_ID if project is None else project.id
-    times, errors = parse_times(fields, "since", "until")
-    since, until = times.get("since"), times.get("until")
-    if since and until and until <= since:
-        errors["until"] = "The end of the time range must be later than its start"
-    if fields.get("hours") in TIME_RANGES:
-        since = database_now(session) - timedelta(hours=int(fields["hours"]))
-    elif "hours" in fields:
-        errors["hours"] = INVALID_CHOICE
-    status = next((status for status in Status if status == fields.get("state")), None)
-    only_retries = fields.get("state") == "retrying"
-    if only_retries:
-        status = Status.PENDING
-    elif "state" in fields and status is None:
-        errors["state"] = INVALID_CHOICE
-    if "cause" in fields and not re.fullmatch("[0-9a-f]{32}", fields["cause"]):
-        errors["cause"] = "Choose a cause on the Quarantine page"
-    sender = fields.get("sender")
-    event_filter = EventFilter(
-        recipient_id=recipient_id,
-        project_id=project_id,
-        status=status,
-        only_retries=only_retries,
-        type=fields.get("type"),
-        sender=sender and names.get(sender, sender),
-        correlation_id=fields.get("correlation_id"),
-        ordering_key=fields.get("ordering_key"),
-        cause=fields.get("cause"),
-        since=since,
-        until=until,
-    )
-    return ParsedFilter(event_filter, fields, names, errors)
+def _read_selection(session: Session) -> EventSelection:
+    return read_list_selection(session, LIST_FILTERS, request.args)
 
 
 def render_event_list(session: Session, **context: Any) -> Response:
     """Render the page of events that the query string selects, without payload previews."""
-    parsed = _parse_filter(session)
-    return _render(session, parsed, _list_events(session, parsed), **context)
+    selection = _read_selection(session)
+    return _render(session, selection, _list_events(session, selection), **context)
 
 
 @blueprint.post("/events/payloads")
@@ -145,30 +66,33 @@ def open_payloads(session: Session) -> Response:
     text = request.form.get("text", "").strip()
     if len(text) > MAX_TEXT_LENGTH:
         error = f"Enter at most {MAX_TEXT_LENGTH} characters, not {len(text):,}"
-        parsed = _parse_filter(session)
-        parsed = replace(parsed, errors={**parsed.errors, "payload text": error})
-        return _render(session, parsed, EventPage([]), status=422, text=text[:2_000])
+        selection = _read_selection(session).with_errors({"payload text": error})
+        return _render(session, selection, EventPage([]), status=422, text=text[:2_000])
     view = seal(session, text, purpose=request.path)
-    return redirect(with_query(request.path, _read_parameters(), {"view": view}), 303)
+    return redirect(with_query(request.path, request.args, {"view": view}), 303)
 
 
 @blueprint.get("/events/payloads")
 @permission_required(Permission.EVENTS_READ, own_transactions=True)
 def show_payloads() -> Response:
     """List events with their payloads, or only those that match the search. Every load is audited."""
-    text, parsed = run_transaction(lambda session: (_read_view(session), _parse_filter(session)))
+    text, selection = run_transaction(
+        lambda session: (_read_view(session), _read_selection(session))
+    )
     if text is None:
         return run_transaction(_render_without_view)
-    if parsed.errors:
-        return run_transaction(lambda session: _render(session, parsed, EventPage([]), text=text))
+    if selection.errors:
+        return run_transaction(
+            lambda session: _render(session, selection, EventPage([]), text=text)
+        )
     admin, database, query = current_user.admin, app_state().database, PayloadQuery(text)
     results: PayloadResults | None = None
     if text:
-        results = search_payloads(database, admin, parsed.filter, query, **paging(PAGE_SIZE))
+        results = search_payloads(database, admin, selection.filter, query, **paging(PAGE_SIZE))
         page, payloads = results.page, results.payloads
     else:
-        page = run_transaction(lambda session: _list_events(session, parsed))
-        payloads = read_payloads(database, admin, parsed.filter, page, max_bytes=_PREVIEW_BYTES)
+        page = run_transaction(lambda session: _list_events(session, selection))
+        payloads = read_payloads(database, admin, selection.filter, page, max_bytes=_PREVIEW_BYTES)
     context: dict[str, Any] = {
         "text": text,
         "wanted": query.value,
@@ -177,7 +101,7 @@ def show_payloads() -> Response:
         "view": request.args["view"],
     }
     return run_transaction(
-        lambda session: _render(session, parsed, page, reads_selected=True, **context)
+        lambda session: _render(session, selection, page, reads_selected=True, **context)
     )
 
 
@@ -200,23 +124,19 @@ def _render_without_view(session: Session) -> Response:
     return render_event_list(session, is_view_expired=True)
 
 
-def _read_parameters() -> dict[str, str]:
-    return {name: request.args.get(name, "")[:500] for name in (*FILTER_FIELDS, "page", "selected")}
-
-
 def _build_list_url() -> str:
-    return with_query(url_for("console.events.index"), _read_parameters())
+    return with_query(url_for("console.events.index"), request.args, {"view": None})
 
 
-def _list_events(session: Session, parsed: ParsedFilter) -> EventPage:
-    if parsed.errors:
+def _list_events(session: Session, selection: EventSelection) -> EventPage:
+    if selection.errors:
         return EventPage([])
-    return list_tenant_events(session, current_user.admin, parsed.filter, **paging(PAGE_SIZE))
+    return list_tenant_events(session, current_user.admin, selection.filter, **paging(PAGE_SIZE))
 
 
 def _render(
     session: Session,
-    parsed: ParsedFilter,
+    selection: EventSelection,
     page: EventPage,
     *,
     status: int = 200,
@@ -231,24 +151,25 @@ def _render(
             selected = inspect_event(session, admin, raw_id)
             content = read_content(session, admin, raw_id) if reads_selected else None
     events = [event for event in (*page.events, selected) if event is not None]
-    names = load_names(session, [event.recipient_id for event in events])
-    inbox_id = parsed.filter.recipient_id
+    filtered_ids = [selection.fields.get("recipient"), selection.filter.sender_id]
+    names = load_names(session, [*filtered_ids, *(event.recipient_id for event in events)])
+    inbox_id = selection.filter.recipient_id
     return render_form(
         "console/inboxes/events.html",
         poll_url=_build_list_url(),  # A poll must not read payloads again.
         page=page,
         labels=load_labels(session, admin, [event.event_id for event in events]),
-        filters=parsed.fields,
-        error=FormError(errors=parsed.errors, status=status),
-        names={**names, **parsed.names},
-        inbox_id=encode_id(Prefix.AGENT, inbox_id) if inbox_id and inbox_id != UNKNOWN_ID else None,
-        page_token=None if parsed.errors else request.args.get("page"),
+        filters=selection.fields,
+        error=FormError(errors=selection.errors, status=status),
+        names=names,
+        inbox_id=encode_id(Prefix.AGENT, inbox_id) if inbox_id and not selection.errors else None,
+        page_token=None if selection.errors else request.args.get("page"),
         selected_id=selected_id,
         selected=selected,
         content=content,
-        counts=None if parsed.errors else count_events(session, admin, parsed.filter),
+        counts=None if selection.errors else count_events(session, admin, selection.filter),
         projects=load_slugs(session),
-        projects_without_payloads=_list_projects_without_payloads(session, parsed)
+        projects_without_payloads=_list_projects_without_payloads(session, selection)
         if context.get("results")
         else [],
         choices=_list_choices(session, page),
@@ -257,13 +178,13 @@ def _render(
     )
 
 
-def _list_projects_without_payloads(session: Session, parsed: ParsedFilter) -> list[str]:
+def _list_projects_without_payloads(session: Session, selection: EventSelection) -> list[str]:
     """Return the slugs of the filter's projects that delete a payload on completion."""
     projects = load_projects(session, current_user.admin.tenant_id).values()
     return sorted(
         project.slug
         for project in projects
-        if not project.keep_payload_seconds and parsed.filter.project_id in (None, project.id)
+        if not project.keep_payload_seconds and selection.filter.project_id in (None, project.id)
     )
 
 
@@ -277,8 +198,8 @@ def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
     for name, terms in list_recent_terms(session, admin, limit=MAX_SUGGESTIONS).items():
         choices[name].update(terms)
     return {name: sorted(values) for name, values in choices.items()} | {
-        "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
-        "hours": TIME_RANGES,
+        "recipient": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
+        "since": TIME_RANGES,
     }
 
 

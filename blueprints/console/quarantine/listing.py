@@ -12,17 +12,21 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
 from blueprints.console.common import current_user, permission_required
+from blueprints.console.common.event_selection import (
+    REASON_LABELS,
+    TIME_RANGES,
+    read_list_selection,
+)
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.common.forms import InvalidInput, join_errors, paging
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from restante.accounts.tenants import load_redacted_paths
 from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.bulk.progress import JobProgress, list_job_progress
+from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import inspect_event, load_provider_messages, read_content
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inboxes import read_inboxes
@@ -41,7 +45,7 @@ MAX_SHARES = 5
 def index(session: Session) -> str:
     """List the causes of failure, most frequent first, with the jobs that are running."""
     admin = current_user.admin
-    selection = parse_filter(session, request.args)
+    selection = read_list_selection(session, QUARANTINE_FILTERS, request.args)
     jobs, _ = list_jobs(session, admin, limit=1)
     jobs = [job for job in jobs if job.action in QUARANTINE_ACTIONS]
     running = list_job_progress(session, admin, selection.filter)
@@ -87,7 +91,7 @@ def list_unfinished_jobs(session: Session, target: Any) -> list[JobProgress]:
     return [progress for progress in running if progress.remaining_count]
 
 
-def list_causes(session: Session, filters: FailureFilter) -> list[causes.FailureCause]:
+def list_causes(session: Session, filters: EventFilter) -> list[causes.FailureCause]:
     """Return the causes to show. That of a failed harness has the provider's message."""
     admin = current_user.admin
     groups = causes.list_groups(session, admin, filters)
@@ -100,7 +104,7 @@ def list_causes(session: Session, filters: FailureFilter) -> list[causes.Failure
 
 
 def _describe_cause(
-    session: Session, filters: FailureFilter, cause: causes.FailureCause
+    session: Session, filters: EventFilter, cause: causes.FailureCause
 ) -> dict[str, Any]:
     """Return the template variables for the top of a cause's page."""
     admin = current_user.admin
@@ -123,15 +127,16 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
     admin, args = current_user.admin, request.args.copy()
     group, running = None, []
     if cause is not None:
-        args["cause"] = cause
-    selection = parse_filter(session, args)
+        args["failure_signature"] = cause
+    selection = read_list_selection(session, QUARANTINE_FILTERS, args)
     if cause is not None:
-        if selection.errors:
+        if selection.errors.keys() - {"failure_signature"}:
             back_url = url_for(".show_cause", signature=cause)
             raise InvalidInput(join_errors(selection.errors), back_url=back_url)
         groups = list_causes(session, selection.filter)
         if not groups:  # A resolved cause looks the same as an unknown one.
-            return render_template("console/quarantine/no_matches.html"), 404
+            filters = {**selection.fields, "failure_signature": None}
+            return render_template("console/quarantine/no_matches.html", filters=filters), 404
         group = groups[0]
         running = list_unfinished_jobs(session, selection.filter)
     documents, token = list_quarantined(
@@ -158,9 +163,12 @@ def _filter_choices(session: Session) -> dict[str, Any]:
     terms = list_recent_terms(session, admin, limit=MAX_SUGGESTIONS)
     return {
         "projects": load_slugs(session),
-        "suggestions": {**terms, "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS)},
+        "suggestions": {
+            **terms,
+            "recipient": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
+        },
         "reasons": REASON_LABELS,
-        "hours": TIME_RANGES,
+        "time_ranges": TIME_RANGES,
     }
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -12,20 +14,21 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, drafts, forms, permission_required, render_form
+from blueprints.console.common.event_selection import EventSelection, read_bulk_selection
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form_error
-from blueprints.console.quarantine import filter as quarantine_filter
-from blueprints.console.quarantine.filter import QuarantineFilter
+from blueprints.console.common.return_link import BACK_FIELD
 from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.listing import list_causes, list_unfinished_jobs
 from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, InvalidFilter
 from restante.models.bulk import BulkAction
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inboxes
-from restante.storage.clock import database_now
 from restante_server.extensions import htmx
 
 blueprint = Blueprint("redrive", __name__)
@@ -36,6 +39,8 @@ SELECTION_CHANGED = (
     "The matching events changed after the dry run, so the job was not started. "
     "Review the new counts and submit again."
 )
+_OWN_FIELDS = ("draft", "fault", "field", "force", "matched", "to", "total", "typed", "way")
+"""The fields of the form and of its draft that select no events."""
 INVALID_REASON = (
     f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters. Nothing was changed."
 )
@@ -70,19 +75,28 @@ def discard(session: Session) -> ResponseReturnValue:
 
 
 def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue:
-    if not request.args:  # The address that the form posts to was reopened.
+    if request.args.keys() <= {BACK_FIELD}:  # The address that the form posts to was reopened.
         return redirect(url_for("console.quarantine.index"), 303)
     admin, draft = current_user.admin, drafts.load_bulk_form(session)
-    selection = _load_selection(session, draft)
+    is_in_draft = request.args.keys() <= {drafts.DRAFT_FIELD, BACK_FIELD}
+    if is_in_draft and BACK_FIELD in draft and BACK_FIELD not in request.args:
+        # The member had to sign in again, which keeps only a short URL.
+        url = url_for(
+            drafts.BULK_FORMS[action], draft=request.args["draft"], back=draft[BACK_FIELD]
+        )
+        return redirect(url, 303)
+    selection = _read_selection(session, draft if is_in_draft else request.args)
     order = jobs.BulkRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
         dry_run = jobs.preview_job(session, admin, order)
+    except InvalidFilter as error:
+        raise _invalid(forms.join_errors(error.problems)) from None
     except ValidationFailed:
         return _render_no_matches(action, status=404)
     if not dry_run.matched:
         # A cause without events is treated as unknown.
-        status = 404 if "cause" in selection.fields else 200
-        return _render_no_matches(action, status=status, selected=selection.fields)
+        status = 404 if "failure_signature" in selection.fields else 200
+        return _render_no_matches(action, status=status, everything=not selection.fields)
     causes = [] if selection.events else list_causes(session, selection.filter)
     running = list_unfinished_jobs(session, selection.target)
     first = None
@@ -98,7 +112,7 @@ def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue
         dry_run=dry_run,
         reason=draft.get("why", "")[: forms.MAX_REASON_LENGTH],
         way="now" if draft.get("way") == "now" else "first",
-        cause=causes[0] if causes and "cause" in selection.fields else None,
+        cause=causes[0] if causes and "failure_signature" in selection.fields else None,
         causes=causes,
         first_event=first,
         names=load_names(session, [*ids, *(progress.job.actor_id for progress in running)]),
@@ -111,29 +125,34 @@ def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue
 
 
 def _render_no_matches(
-    action: str, *, status: int, selected: Collection[str] = ()
+    action: str, *, status: int, everything: bool = False
 ) -> ResponseReturnValue:
-    """Show that no selected event is in quarantine. `selected` names the selection's fields."""
-    everything = quarantine_filter.ALL_FIELD in selected
+    """Show that no selected event is in quarantine. `everything` means that all were selected."""
     html = render_template(
         "console/quarantine/no_matches.html", action=action, everything=everything
     )
     return html, status
 
 
-def _load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFilter:
-    """Return the selection from the URL or else from the draft, fixed to the time of its dry run.
+def _read_selection(session: Session, args: MultiDict[str, str]) -> EventSelection:
+    """Return the selection as of its dry run. Raise InvalidInput if it is invalid or empty."""
+    selection = read_bulk_selection(session, QUARANTINE_FILTERS, args, _OWN_FIELDS)
+    if selection.errors:
+        raise _invalid(forms.join_errors(selection.errors))
+    if "selected" in args and not selection.events:
+        raise _invalid("Go back and select at least one event.", "No events selected")
+    if not (selection.events or selection.fields or "all" in args):
+        detail = (
+            "Select a cause or individual events. To select every quarantined event, add ?all=yes "
+            "to the URL."
+        )
+        raise _invalid(detail, "No events selected")
+    return replace(selection, filter=selection.filter.before(not_null(selection.counted_at)))
 
-    Raises:
-        InvalidInput: Neither of them selects any events.
 
-    """
-    args = request.args
-    quarantine_filter.check_query(args)
-    selection = quarantine_filter.parse_selection(
-        session, args if any(name != drafts.DRAFT_FIELD for name in args) else draft
-    )
-    return selection if selection.counted_at else selection.as_of(database_now(session))
+def _invalid(detail: str, title: str = "Invalid request") -> forms.InvalidInput:
+    back_url = url_for("console.quarantine.index")
+    return forms.InvalidInput(f"{detail} Nothing was changed.", title=title, back_url=back_url)
 
 
 def _redirect_to_form(
@@ -143,11 +162,11 @@ def _redirect_to_form(
 
     With `recount`, the form also selects the events that were quarantined after the dry run.
     """
-    selection = quarantine_filter.parse_selection(session, request.form)
-    overrides = {drafts.DRAFT_FIELD: drafts.save_bulk_form(session, **extra)}
+    fields: dict[str, Any] = _read_selection(session, request.form).form_fields.to_dict(flat=False)
+    fields[drafts.DRAFT_FIELD] = drafts.save_bulk_form(session, **extra)
     if recount:
-        overrides[quarantine_filter.COUNTED_AT_FIELD] = ""
-    return redirect(url_for(drafts.BULK_FORMS[action]) + selection.query(**overrides), 303)
+        del fields["counted"]
+    return redirect(url_for(drafts.BULK_FORMS[action], **fields), 303)
 
 
 def _show_error(session: Session, action: str, error: str, field: str = "") -> Response:
@@ -177,7 +196,7 @@ def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
         return _show_error(session, action, error, "typed")
     order = jobs.BulkRequest(
         action=action,
-        chosen=quarantine_filter.parse_selection(session, form).target,
+        chosen=_read_selection(session, form).target,
         reason=forms.read_reason(),
         force=force,
         canary=form.get("way") != "now",

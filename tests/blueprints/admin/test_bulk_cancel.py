@@ -42,14 +42,14 @@ def test_dry_run_counts_the_events_that_match_every_field(
     bob.publish(alice, delay_seconds=60, type="note.later")
     ci.publish(alice, type="Note", correlation_id=f'","type":"note","id":"{bob.id}"')
     assert count(admin, type="note") == 2
-    assert count(admin, producer="bob") == count(admin, producer=bob.id) == 3
-    assert count(admin, producer="ci") == 1
+    assert count(admin, sender="bob") == count(admin, sender=bob.id) == 3
+    assert count(admin, sender="ci") == 1
     assert count(admin, recipient="alice") == 3
-    assert count(admin, recipient=alice.id, producer="bob", project="main", type="note.later") == 1
+    assert count(admin, recipient=alice.id, sender="bob", project="main", type="note.later") == 1
     for filters in (
         {"project": "other"},
         {"project": "no"},
-        {"producer": "né"},
+        {"sender": "né"},
         {"recipient": rival.id},
     ):
         assert count(admin, **filters) == 0
@@ -58,8 +58,8 @@ def test_dry_run_counts_the_events_that_match_every_field(
     world.service("acme", "twin", ["tenant:events:publish"])
     rename = update(Client).filter_by(name="twin").values(name="bob")  # As in an older database.
     world.state.database.run(lambda s: s.execute(rename))
-    assert pointers(admin.post(PATH, {"filter": {"producer": "bob"}, "dry_run": True})) == [
-        "/filter/producer"
+    assert pointers(admin.post(PATH, {"filter": {"sender": "bob"}, "dry_run": True})) == [
+        "/filter/sender"
     ]
     for empty in ({}, {"type": None}):
         assert pointers(admin.post(PATH, {"filter": empty, "reason": "x"})) == ["/filter"]
@@ -73,7 +73,7 @@ def test_job_cancels_only_events_that_existed_and_are_still_waiting(
     selected = [bob.publish(alice, ordering_key="k", report=["cancelled"])[0] for _ in range(3)]
     selected += [bob.publish(alice, delay_seconds=seconds)[0] for seconds in (5, 3600)]
     behind = ci.publish(alice, ordering_key="k")[0]
-    started = admin.post(PATH, {"filter": {"producer": "bob"}, "reason": "A faulty release."})
+    started = admin.post(PATH, {"filter": {"sender": "bob"}, "reason": "A faulty release."})
     assert (started.status_code, started.json["total"]) == (202, 6)
     later = bob.publish(alice)[0]
     world.pass_time(10)
@@ -113,6 +113,6 @@ def test_job_cancels_an_event_whose_lease_ran_out_before_its_timer_ran(
     alice.claim(lease_seconds=60)
     world.pass_time(61)
     assert bob.get(receipt).json["status"] == "pending"
-    admin.post(PATH, {"filter": {"producer": "bob"}, "reason": "A faulty release."})
+    admin.post(PATH, {"filter": {"sender": "bob"}, "reason": "A faulty release."})
     run_bulk_jobs(world)
     assert bob.get(receipt).json["status"] == "cancelled"

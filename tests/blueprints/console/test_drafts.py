@@ -24,15 +24,15 @@ def switch_action(browser: Browser, action: str, to: str, **typed: str) -> None:
 def test_recount_keeps_the_input(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
-    browser.get(f"{REDRIVE}?inbox=alice")
+    browser.get(f"{REDRIVE}?recipient=alice")
     assert read_totals(browser)["Events to redrive"] == "1"
     quarantine_events(alice, bob, "y")
     assert "Refresh counts" in browser.page.buttons()
     switch_action(browser, REDRIVE, "redrive", why="it is euros", way="now")
     assert read_totals(browser)["Events to redrive"] == "2"
     form = browser.page.form(REDRIVE)
-    kept = {name: form[name] for name in ("why", "way", "inbox")}
-    assert kept == {"why": "it is euros", "way": "now", "inbox": "alice"}
+    kept = {name: form[name] for name in ("why", "way", "recipient")}
+    assert kept == {"why": "it is euros", "way": "now", "recipient": "alice"}
     check_markup(browser.page)
     browser.send(REDRIVE)
     assert browser.answer.headers["Location"].startswith("/jobs/job_")

@@ -13,11 +13,11 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.reporting import event_search
 from restante.reporting.event_counts import count_events
-from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.id_search import complete_event_id
 from restante.reporting.search_terms import load_event_values

@@ -19,12 +19,12 @@ from restante.accounts.grants import list_agent_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import State
 from restante.models.accounts import Client, GrantedScope, Project
 from restante.models.inbox import Inbox, Presence, QueueEntry
 from restante.models.members import Role
 from restante.reporting.alerts import load_alerts
-from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.storage.clock import database_now

@@ -17,11 +17,11 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
+from restante.inbox.reading.event_filter import EventFilter
 from restante.models.inbox import EventFailure
 from restante.models.members import Role
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts
@@ -69,16 +69,16 @@ def administrator(database: TestDatabase) -> AdminCaller:
 
 def test_quarantine_pages_read_few_rows(database: TestDatabase, administrator: AdminCaller) -> None:
     rare = (
-        FailureFilter(recipient_id=RARE),
-        FailureFilter(project_id=RARE),
-        FailureFilter(quarantine_reason="release_loop"),
+        EventFilter(recipient_id=RARE),
+        EventFilter(project_id=RARE),
+        EventFilter(quarantine_reason="release_loop"),
     )
-    often = FailureFilter(quarantine_reason="rejected")
+    often = EventFilter(quarantine_reason="rejected")
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
         # each cause is counted once, whatever the others are
         (
             "causes",
-            lambda s: causes.list_groups(s, administrator, FailureFilter()),
+            lambda s: causes.list_groups(s, administrator, EventFilter()),
             2 * EVENTS + LOOK,
         ),
         (
@@ -95,7 +95,7 @@ def test_quarantine_pages_read_few_rows(database: TestDatabase, administrator: A
         )
         for chosen in rare
     ]
-    for chosen in (*rare, often, FailureFilter(), FailureFilter(failure_signature=f"{1:032}")):
+    for chosen in (*rare, often, EventFilter(), EventFilter(failure_signature=f"{1:032}")):
         page = partial(list_quarantined, admin=administrator, filters=chosen, limit=PAGE)
         cases.append((f"page of {chosen}", page, LOOK))
     save_row_counts(database.engine, ["restante_event_failure"])

@@ -61,7 +61,7 @@ class Tutorial:
         command = command if confirm else command.replace(f'--confirm "{QUESTION}"', "")
         return start_script(self.stack, self.laptop, command)
 
-    def read(self, path: str = "/events?inbox=pr-reviewer") -> str:
+    def read(self, path: str = "/events?recipient=pr-reviewer") -> str:
         self.phone.page.goto(path)
         return self.phone.page.inner_text("main")
 

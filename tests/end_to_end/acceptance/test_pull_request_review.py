@@ -91,7 +91,7 @@ def test_five_pushes_cause_one_review_one_question_and_one_comment(
         assert ntfy.read_messages() == [message]
         assert TOKEN not in json.dumps(model.requests) + listener.tail(200)
         assert not (tmp_path / "hacked").exists()
-        phone.page.goto("/events?inbox=pr-reviewer")
+        phone.page.goto("/events?recipient=pr-reviewer")
         assert "Comment by" not in phone.page.inner_text("main")
         phone.page.get_by_role("link", name=TITLE).first.click()
         phone.page.locator("#result").get_by_text(FINDING).first.wait_for()

@@ -42,7 +42,7 @@ def test_back_returns_to_payloads_and_to_the_page_of_a_secret(
         agent.publish(agent, project="billing", payload={"customer": "Nordvik"})
         with server.context(browser) as context:
             page = open_tab(context)
-            page.goto("/events?inbox=night-batch")
+            page.goto("/events?recipient=night-batch")
             page.locator("#payload-text").fill("nordvik")
             page.keyboard.press("Enter")
             page.wait_for_url("**/events/payloads?*")

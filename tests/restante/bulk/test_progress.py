@@ -8,8 +8,8 @@ from restante.bulk import progress as module
 from restante.bulk.progress import JobProgress, list_job_progress
 from restante.bulk.runner import run_batch
 from restante.errors import InsufficientScope
+from restante.inbox.reading.event_filter import EventFilter
 from restante.models.bulk import BulkAction
-from restante.quarantine.selection import FailureFilter
 from tests.restante.quarantine.factories import EVERYTHING, admin_of, order, poison, start, work_off
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
@@ -37,7 +37,7 @@ def test_running_job_reports_remaining_matching_events(inbox: AgentInbox) -> Non
         progress.count_for_cause(progress.remaining[1].failure_signature),
     ) == (3, False, 1)
     (of_one,) = job_progress(
-        inbox, FailureFilter(failure_signature=progress.remaining[1].failure_signature)
+        inbox, EventFilter(failure_signature=progress.remaining[1].failure_signature)
     )
     assert [left.message for left in of_one.remaining] == ["worse"]
     assert [left.count for left in job_progress(inbox, [other, None])[0].remaining] == [1]

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from restante.bulk import waiting_events
-from restante.bulk.waiting_events import WaitingFilter, select_waiting
+from restante.bulk.waiting_events import select_waiting
+from restante.inbox.reading.event_filter import EventFilter
 from restante.storage.repeated_select import RepeatedSelect
 from tests.support.factories import AgentInbox, pass_time
 
@@ -15,7 +16,7 @@ from tests.support.factories import AgentInbox, pass_time
 def test_end_of_the_time_range_is_exclusive(inbox: AgentInbox) -> None:
     earlier = inbox.publish()
     pass_time(inbox.database, 60)
-    filters = WaitingFilter(until=inbox.row(inbox.publish().event_id).available_at)
+    filters = EventFilter(until=inbox.row(inbox.publish().event_id).available_at)
     selection = select_waiting(inbox.database, inbox.tenant.admin, filters)
     assert selection.events == [earlier.event_id]
 
@@ -35,7 +36,9 @@ def test_search_in_several_transactions_finds_each_event_once(
     scheduled = inbox.publish_many([inbox.publication(delay_seconds=60)] * 5)
     inbox.publish_many([inbox.publication(project="q")] * 4)
     pending = inbox.publish_many([inbox.publication(priority=n % 2) for n in range(5)])
-    selection = select_waiting(inbox.database, inbox.tenant.admin, WaitingFilter(project="p"))
+    selection = select_waiting(
+        inbox.database, inbox.tenant.admin, EventFilter(recipient_id=inbox.id)
+    )
     assert selection.events == [event.event_id for event in (*scheduled, last, *reversed(pending))]
     assert not selection.capped
 
@@ -55,5 +58,7 @@ def test_event_that_becomes_the_head_of_its_key_during_the_search_is_found(
         return found
 
     monkeypatch.setattr(RepeatedSelect, "rows_for_each", search_and_ack)
-    selection = select_waiting(inbox.database, inbox.tenant.admin, WaitingFilter(project="p"))
+    selection = select_waiting(
+        inbox.database, inbox.tenant.admin, EventFilter(recipient_id=inbox.id)
+    )
     assert (heads, selection.events) == ([], [second.event_id])

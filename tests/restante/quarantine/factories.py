@@ -8,15 +8,15 @@ from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest
 from restante.bulk.runner import IDLE_POLL_INTERVAL
 from restante.inbox.events.failures import Failure
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import State
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.permissions.scopes import TenantScope
-from restante.quarantine.selection import FailureFilter
 from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.jobs import make_job
 
 BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})
-EVERYTHING = FailureFilter()
+EVERYTHING = EventFilter()
 
 
 def admin_of(tenant: Tenant, scopes: frozenset = BOTH) -> AdminCaller:

@@ -9,6 +9,7 @@ from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import new_id
 from restante.inbox.events import failures
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import State
 from restante.models.accounts import Client
 from restante.models.bulk import BulkAction, JobState
@@ -16,7 +17,6 @@ from restante.models.inbox import Inbox
 from restante.quarantine import selection
 from restante.quarantine.causes import list_groups
 from restante.quarantine.redrive import DEDUP_HORIZON
-from restante.quarantine.selection import FailureFilter
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,
@@ -149,7 +149,7 @@ def test_each_filter_field_narrows_the_selection(inbox: AgentInbox) -> None:
     admin = admin_of(inbox.tenant)
 
     def found(**members) -> int:
-        wanted = order(FailureFilter(**members))
+        wanted = order(EventFilter(**members))
         return inbox.run(lambda s: jobs.preview_job(s, admin, wanted)).matched
 
     groups = {g.message: g for g in inbox.run(lambda s: list_groups(s, admin, EVERYTHING))}
@@ -177,11 +177,3 @@ def test_selection_is_capped_and_reports_it(inbox: AgentInbox, monkeypatch) -> N
         State.CLAIMABLE,
         State.QUARANTINED,
     ]
-
-
-@pytest.mark.parametrize("name", ["quarantine_reason", "failure_signature"])
-def test_non_ascii_filter_matches_nothing(inbox: AgentInbox, name: str) -> None:
-    """MariaDB and MySQL refuse to compare ASCII columns with non-ASCII text."""
-    poison(inbox, 1)
-    request = order(FailureFilter(**{name: "\xa0"}))
-    assert inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), request)).total == 0

@@ -13,13 +13,13 @@ from restante.audit.entries import IN_PROCESS
 from restante.erasure.events import erase
 from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.publish import publish
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.inbox import ArchivedEvent
 from restante.models.members import Role
 from restante.operations.restore import restore_inboxes
 from restante.reporting import event_search
 from restante.reporting.event_counts import Count, count_events
-from restante.reporting.event_filter import EventFilter
 from restante.reporting.search_terms import load_event_values
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time

@@ -5,14 +5,13 @@ from __future__ import annotations
 from restante.accounts.tenants import list_tenants
 from restante.coordination import assignment_listing
 from restante.coordination.assignments import AssignmentRequest, assign
+from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.members.accounts import create_member, get_member_by_email
 from restante.models.coordination import AssignmentState
 from restante.models.members import Role
 from restante.operations.status import database_report, load_system_status
 from restante.quarantine import causes, listing
-from restante.quarantine.selection import FailureFilter
-from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.operators import operator_of
@@ -73,15 +72,15 @@ def test_causes_count_all_matching_events(inbox: AgentInbox, monkeypatch) -> Non
     poison(inbox, 2, message="older")
     poison(inbox, 3, message="newer")
     who = operator_of(inbox.tenant.id)
-    groups = inbox.run(lambda s: causes.list_groups(s, who, FailureFilter()))
+    groups = inbox.run(lambda s: causes.list_groups(s, who, EventFilter()))
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]
     signature = groups[0].failure_signature
     assert inbox.run(lambda s: listing.count_quarantined(s, who, signature)) == 3
-    mine = FailureFilter(recipient_id=inbox.id)
+    mine = EventFilter(recipient_id=inbox.id)
     groups = inbox.run(lambda s: causes.list_groups(s, who, mine))
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]
     monkeypatch.setattr(causes, "MAX_GROUPS", 1)
-    groups = inbox.run(lambda s: causes.list_groups(s, who, FailureFilter()))
+    groups = inbox.run(lambda s: causes.list_groups(s, who, EventFilter()))
     assert [(item.message, item.count) for item in groups] == [("newer", 3)]
 
 

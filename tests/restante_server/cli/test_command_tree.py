@@ -29,7 +29,7 @@ COMMANDS = {
     "agent update": ("--tenant", "--a2a", "--capability", "--description"),
     "agent erase": ("--tenant", "--reason"),
     "event erase": ("--tenant", "--reason"),
-    "event cancel": ("--tenant", "--producer", "--project", "--type", "--reason", "--dry-run"),
+    "event cancel": ("--tenant", "--sender", "--project", "--type", "--reason", "--dry-run"),
     "project update": ("--tenant", "--keep-payload-seconds"),
     "service create": ("--tenant", "--name", "--scope"),
     "source create": ("--tenant", "--name", "--scheme", "--recipient", "--if-missing"),

@@ -24,10 +24,10 @@ def test_cancel_and_erase_finish_without_a_server(cli: ServerCli) -> None:
     cancel = "event cancel --tenant acme --recipient alice"
     assert cli.run("event cancel --tenant acme").exit_code == 2
     assert cli.run(cancel, "--type", "").exit_code == 2
-    for option in ("--recipient", "--producer", "--project"):
+    for option in ("--recipient", "--sender", "--project"):
         assert "'typo'" in cli.error("event cancel --tenant acme", option, "typo")
-    assert "No agent" in cli.error(cancel, "--producer", f"svc_{'0' * 32}")
-    assert cli.json(cancel, "--producer", "bob", "--project", "main", "--dry-run")["total"] == 2
+    assert "No agent" in cli.error(cancel, "--sender", f"svc_{'0' * 32}")
+    assert cli.json(cancel, "--sender", "bob", "--project", "main", "--dry-run")["total"] == 2
     assert cli.json(cancel, "--dry-run")["total"] == 2
     assert cli.json(cancel, "--type", "work_assignment")["done"] == 1
     assert read(bob, work)["state"] == "cancelled"

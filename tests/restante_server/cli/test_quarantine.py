@@ -63,19 +63,19 @@ def test_redrive_and_discard_finish_without_a_server(
     cli: ServerCli, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, *rest = (reject(alice) for _ in range(4))
-    assert list_ids(cli, "--agent", "alice", "--since", "2020-01-01T00:00+02:00")[-1] == first
+    assert list_ids(cli, "--recipient", "alice", "--since", "2020-01-01T00:00+02:00")[-1] == first
     assert (len(list_ids(cli, "--since", "1h")), list_ids(cli, "--until", "1h")) == (4, [])
     assert cli.run("quarantine list --tenant acme --since", "9" * 30 + "d").exit_code == 2
     assert "broken" in cli.run("quarantine list --tenant acme").stdout
     assert list_ids(cli, "--project", "other") == []
-    assert "'alcie'" in cli.error("quarantine discard --tenant acme --agent alcie")
+    assert "'alcie'" in cli.error("quarantine discard --tenant acme --recipient alcie")
     assert cli.run("quarantine discard --tenant acme").exit_code == 2
     assert cli.json("quarantine discard --tenant acme --all --dry-run")["total"] == 4
 
     assert cli.json(f"quarantine discard --tenant acme {first}")["done"] == 1
     assert first in cli.error("quarantine redrive --tenant acme", rest[0], first)
     monkeypatch.setattr(selection, "MAX_JOB_EVENTS", 2)
-    result = cli.json("quarantine redrive --tenant acme --agent alice")
+    result = cli.json("quarantine redrive --tenant acme --recipient alice")
     assert (result["state"], result["matched"], result["done"]) == ("completed", 3, 3)
     assert [event["event_id"] for event in alice.claim(limit=10)] == rest
     assert cli.json("quarantine redrive --tenant acme --all")["done"] == 0

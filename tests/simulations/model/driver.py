@@ -19,7 +19,7 @@ from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
 from restante.bulk.jobs import BulkRequest, start_job
-from restante.bulk.waiting_events import WaitingFilter, select_waiting
+from restante.bulk.waiting_events import select_waiting
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
 from restante.coordination.turn import Turn, take_turn
@@ -35,6 +35,7 @@ from restante.inbox.leasing.resume import ClaimRuns, report_overdue_quarantines,
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, release_consumer
 from restante.inbox.publishing.publish import publish
 from restante.inbox.reading.event_counts import load_stats
+from restante.inbox.reading.event_filter import EventFilter
 from restante.inbox.reading.read import ReadRequest, read_page
 from restante.inbox.state.cancel import cancel
 from restante.models.accounts import ClientStatus, PrincipalKind, Project
@@ -425,7 +426,7 @@ class Driver:
         self._triage(BulkAction.DISCARD, [self.ids[name]])
 
     def cancel_waiting(self, agent: str) -> None:
-        filters = WaitingFilter(recipient=self.agents[agent].public_id)
+        filters = EventFilter(recipient_id=self.agents[agent].id)
         self._triage(BulkAction.CANCEL, select_waiting(self.database, self.admin, filters))
 
     def _triage(self, action: BulkAction, chosen: Any, **options: Any) -> None:

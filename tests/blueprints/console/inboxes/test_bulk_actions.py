@@ -45,12 +45,12 @@ def test_only_selected_events_of_the_tenant_are_cancelled(
 @pytest.mark.parametrize(
     ("query", "cancelled"),
     [
-        ("inbox=alice", [0, 1, 2]),
-        ("state=scheduled", [2]),
-        ("sender=bob&state=pending", [0, 1]),
+        ("recipient=alice", [0, 1, 2]),
+        ("status=scheduled", [2]),
+        ("sender=bob&status=pending", [0, 1]),
         ("correlation_id=order-1", [0]),
         ("ordering_key=k", [1]),
-        ("hours=1&state=pending", [1]),
+        ("since=1h&status=pending", [1]),
     ],
 )
 def test_job_cancels_exactly_the_events_of_the_dry_run(
@@ -80,7 +80,7 @@ def test_job_cancels_exactly_the_events_of_the_dry_run(
         "recipient=bob",
         "selected=yes",
         "event=x",
-        "state=claimed",
+        "status=claimed",
         "since=x",
         "hours=5",
         "counted=x",
@@ -92,9 +92,9 @@ def test_filter_that_cannot_be_applied_cancels_nothing(
 ) -> None:
     bob.publish(alice)
     browser = signed_in(world)
-    assert browser.get(f"/events/cancel?inbox=alice&{query}").status_code in (200, 422)
+    assert browser.get(f"/events/cancel?recipient=alice&{query}").status_code in (200, 422)
     assert "Cancel 1 event" not in browser.page.buttons()
-    body = f"csrf={browser.token()}&why=x&inbox=alice&{query}"
+    body = f"csrf={browser.token()}&why=x&recipient=alice&{query}"
     browser.ask(
         "POST", "/events/cancel", data=body, content_type="application/x-www-form-urlencoded"
     )

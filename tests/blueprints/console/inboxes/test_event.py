@@ -197,7 +197,7 @@ def test_event_fields_are_escaped(world: World, attack: str) -> None:
         published.append((name, text, fields, event))
     for name, text, fields, event in published:  # The filters suggest the values of both events.
         browser = signed_in(world, email=f"{name}@example.com")
-        pages = [f"/events/{event['event_id']}", "/quarantine/events?inbox=" + name]
+        pages = [f"/events/{event['event_id']}", "/quarantine/events?recipient=" + name]
         shown = [parse(browser.get(path).text) for path in pages]
         browser.get(f"/search?q={name}")
         browser.get(pages[0])

@@ -32,19 +32,19 @@ def test_events_are_listed_newest_first_and_filtered(
     browser = signed_in(world, email="b@example.com")
     assert list_event_ids(browser) == [third, second, bad]
     for query, expected in (
-        ("inbox=alice", [third, bad]),
+        ("recipient=alice", [third, bad]),
         ("type=order.made", [third, second]),
-        ("state=quarantined", [bad]),
-        ("hours=1", [third]),
-        ("project=main&inbox=bob", [second]),
+        ("status=quarantined", [bad]),
+        ("since=1h", [third]),
+        ("project=main&recipient=bob", [second]),
         ("project=other", []),
         ("project=none", []),
-        ("inbox=nobody", []),
+        ("recipient=nobody", []),
         ("type=order", []),
         ("since=2020-01-01", [third, second, bad]),
     ):
         assert list_event_ids(browser, f"/events?{query}") == expected, query
-    for query in ("state=nonsense", "hours=5", "since=2026-13-45"):
+    for query in ("status=nonsense", "hours=5", "since=2026-13-45"):
         assert list_event_ids(browser, f"/events?{query}") == [], query
         name = query.partition("=")[0].capitalize()
         assert browser.page.one("div", role="alert").text.startswith(f"{name}: ")
@@ -69,7 +69,7 @@ def test_each_count_links_to_that_many_events(world: World, alice: Caller, bob: 
     bob.publish(alice, type="a", delay_seconds=600)
     bob.publish(alice, type="b")
     browser = signed_in(world)
-    browser.get("/events?type=a&state=retrying")
+    browser.get("/events?type=a&status=retrying")
     assert (
         "Cancel all" not in browser.page.text
     )  # The job would cancel the other pending event too.
@@ -102,7 +102,7 @@ def test_every_value_in_a_row_is_a_filter(world: World, alice: Caller, bob: Call
     assert len(links) == 11
     for link in links:
         assert wanted["event_id"] in list_event_ids(browser, link), link
-    for query in (f"sender={bob.id}", f"inbox={alice.id}", "correlation_id=+50%25+%26+<more>"):
+    for query in (f"sender={bob.id}", f"recipient={alice.id}", "correlation_id=+50%25+%26+<more>"):
         assert list_event_ids(browser, f"/events?{query}") == [wanted["event_id"]], query
 
 
@@ -128,7 +128,7 @@ def test_side_panel_hides_another_tenants_event(world: World, alice: Caller, bob
 def test_pagination_is_stable_when_events_arrive(world: World, alice: Caller, bob: Caller) -> None:
     ids = [bob.publish(who)[0]["event_id"] for _ in range(15) for who in (alice, bob)]
     browser = signed_in(world)
-    seen = list_event_ids(browser, "/events?hours=24")
+    seen = list_event_ids(browser, "/events?since=24h")
     bob.publish(alice)
     world.pass_time(30)
     seen += list_event_ids(browser, browser.page.one("a", rel="next").attributes["href"])
@@ -145,7 +145,7 @@ def test_page_reports_when_scan_limit_is_reached(
     for _ in range(3):
         bob.publish(alice, type="b")
     browser = signed_in(world)
-    assert list_event_ids(browser, "/events?type=a&inbox=alice") == [wanted["event_id"]]
+    assert list_event_ids(browser, "/events?type=a&recipient=alice") == [wanted["event_id"]]
     assert list_event_ids(browser, "/events?type=a") == []
     assert "Searched 5,000 events, back to" in browser.page.text
     assert browser.page.one("nav", id="states").all("b")[0].text.endswith("+")
@@ -164,5 +164,5 @@ def test_list_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -
         bob.publish(alice)
     list_event_ids(mine)
     token = mine.page.one("a", rel="next").attributes["href"]
-    assert list_event_ids(rival) == list_event_ids(rival, "/events?inbox=alice") == []
+    assert list_event_ids(rival) == list_event_ids(rival, "/events?recipient=alice") == []
     assert rival.get(token).status_code == 404

@@ -89,18 +89,25 @@ def test_search_stays_within_the_filter_and_the_tenant(
     signature = alice.get(f"A/inbox/{failed}").json["failure_signature"]
     (scheduled,) = alice.publish(bob, payload={"n": 0}, delay_seconds=600)
     browser = signed_in(world)
-    assert search_payloads(browser, "n", f"/events/payloads?cause={signature}") == [failed]
-    assert search_payloads(browser, "n", "/events/payloads?state=scheduled") == [
+    assert search_payloads(browser, "n", f"/events/payloads?failure_signature={signature}") == [
+        failed
+    ]
+    assert search_payloads(browser, "n", "/events/payloads?status=scheduled") == [
         scheduled["event_id"]
     ]
-    assert search_payloads(browser, "n", "/events/payloads?inbox=bob") == []
+    assert search_payloads(browser, "n", "/events/payloads?recipient=bob") == []
     assert (
         browser.post("/events/payloads", {"csrf": browser.token(), "text": "x" * 201}).status_code
         == 422
     )
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="rival@example.com")
-    for query in ("", f"cause={signature}", f"inbox={alice.id}", f"inbox={bob.id}&state=scheduled"):
+    for query in (
+        "",
+        f"cause={signature}",
+        f"recipient={alice.id}",
+        f"recipient={bob.id}&state=scheduled",
+    ):
         assert search_payloads(rival, "n", f"/events/payloads?{query}") == [], query
 
 

@@ -136,7 +136,7 @@ def test_trace_sent_as_the_message_unfolds_in_a_form(
     fail_next(bob, message=TRACE)
     cause = bob.get(f"A/inbox/{event_id}").json["failure_signature"]
     browser = signed_in(world)
-    browser.get(f"/quarantine/redrive?cause={cause}")
+    browser.get(f"/quarantine/redrive?failure_signature={cause}")
     assert "Full error" in browser.page.text
     assert browser.page.one("mark").text == "KeyError: 'text'"
 

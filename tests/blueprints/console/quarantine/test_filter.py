@@ -16,13 +16,13 @@ REDRIVE, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "discard"))
 def test_empty_selection_returns_422(world: World, alice: Caller, bob: Caller, action: str) -> None:
     ids = quarantine_events(alice, bob, "x", "y")
     browser = signed_in(world)
-    browser.get("/quarantine/events?inbox=alice&hours=24")
+    browser.get("/quarantine/events?recipient=alice&since=24h")
     form = browser.page.form(REDRIVE)
     sent = {name: text for name, text in form.items() if name != "event"}
     assert browser.get(action, query_string=sent).status_code == 422
     assert browser.heading == "No events selected"
     (back,) = [a for a in browser.page.all("a") if a.text == "Back to the list"]
-    assert back.attributes["href"] == "/quarantine/events?inbox=alice&hours=24"
+    assert back.attributes["href"] == "/quarantine/events?recipient=alice&since=24h"
     assert browser.get(action, query_string={**sent, "event": ids[:1]}).status_code == 200
     assert " 1 event" in browser.heading
 
@@ -54,7 +54,7 @@ def test_invalid_filter_is_reported_and_matches_nothing(
 def test_recount_keeps_the_reason(world: World, alice: Caller, bob: Caller, action: str) -> None:
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
-    browser.get(f"{action}?inbox=alice")
+    browser.get(f"{action}?recipient=alice")
     quarantine_events(alice, bob, "y")
     assert "Refresh counts" in browser.page.buttons()
     browser.send(action, to=action.rpartition("/")[2], why="as agreed")

@@ -36,7 +36,11 @@ def test_dry_run_shows_readable_cause_and_first_event(
 def test_empty_match_shows_no_form(world: World, action: str) -> None:
     """An unknown cause returns 404, and an empty quarantine returns 200."""
     browser = signed_in(world)
-    for query, status in ((f"?cause={'0' * 32}", 404), ("?cause=x", 404), ("?all=yes", 200)):
+    for query, status in (
+        (f"?failure_signature={'0' * 32}", 404),
+        ("?failure_signature=x", 404),
+        ("?all=yes", 200),
+    ):
         assert browser.get(f"{action}{query}").status_code == status
         expected = "Quarantine is empty" if status == 200 else "No matching events in quarantine"
         assert browser.heading == expected

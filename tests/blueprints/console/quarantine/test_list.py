@@ -206,12 +206,18 @@ def test_job_can_be_stopped(world: World, alice: Caller, bob: Caller) -> None:
 def test_events_are_paginated_and_filtered(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, *("x" for _ in range(25)))
     browser = signed_in(world)
-    browser.get("/quarantine/events?inbox=alice&project=main")
+    browser.get("/quarantine/events?recipient=alice&project=main")
     assert len(browser.page.all("input", name="event")) == 20
     older = browser.page.one("a", rel="next")
     browser.get(f"/quarantine/events{older.attributes['href']}")
     assert len(browser.page.all("input", name="event")) == 5
-    for other in ("inbox=nobody", "project=other", "reason=release_loop", "code=none", "cause=x"):
+    for other in (
+        "recipient=nobody",
+        "project=other",
+        "reason=release_loop",
+        "code=none",
+        "cause=x",
+    ):
         browser.get(f"/quarantine/events?{other}")
         assert browser.page.all("input", name="event") == [], other
     assert browser.get("/quarantine/events?page=forged").status_code == 404
@@ -236,14 +242,14 @@ def test_causes_and_jobs_of_other_tenants_return_404(
     assert actual == [(404, "No matching events in quarantine")] * 2
     signature = cause.rpartition("/")[2]
     for action in (REDRIVE, DISCARD):
-        assert rival.get(f"{action}?cause={signature}").status_code == 404
+        assert rival.get(f"{action}?failure_signature={signature}").status_code == 404
     for path in (job, job, f"/jobs/job_{'0' * 32}"):
         assert rival.get(path).status_code == 404
     form = {"csrf": rival.token(), "why": "theirs", "event": ids[0], "total": "1", "matched": "1"}
     assert rival.post(REDRIVE, form).status_code == 404
     assert rival.post(DISCARD, {**form, "typed": "1"}).status_code == 404
     assert rival.post(f"{job}/cancel", {"csrf": rival.token()}).status_code == 404
-    assert rival.get("/quarantine/events?inbox=alice").status_code == 200
+    assert rival.get("/quarantine/events?recipient=alice").status_code == 200
     assert rival.page.all("input", name="event") == []
     assert mine.get(job).status_code == 200
     assert "Stop job" in mine.page.buttons()

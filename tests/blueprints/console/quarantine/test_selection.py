@@ -54,7 +54,7 @@ def selected_ids(browser: Browser, action: str) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize(
-    "query", ["?draft=x", f"?draft={'0' * 32}", "?inbox=", "?counted=2031-05-01"]
+    "query", ["?draft=x", f"?draft={'0' * 32}", "?recipient=", "?counted=2031-05-01"]
 )
 def test_url_without_selection_returns_422(browser: Browser, action: str, query: str) -> None:
     assert browser.get(f"{action}{query}").status_code == 422
@@ -134,7 +134,13 @@ def test_long_url_survives_session_timeout(
 
 @pytest.mark.parametrize(
     "wrong",
-    ["inbx=alice", "inbox=alice&inbox=bob", "inbox=alice&reason=x", "inbox=alice&all=no", "all=x"],
+    [
+        "inbx=alice",
+        "recipient=alice&recipient=bob",
+        "recipient=alice&reason=x",
+        "recipient=alice&all=no",
+        "all=x",
+    ],
 )
 @pytest.mark.parametrize("action", ACTIONS)
 def test_unknown_or_conflicting_parameters_return_422(

@@ -1,0 +1,29 @@
+"""Declare the engine's event filters as the options of a command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import click
+from sqlalchemy.orm import Session
+
+from restante.accounts.admin import AdminCaller
+from restante.inbox.reading.event_filter import EventFilter, FilterSet, parse_filter
+from restante_server.cli.base import Callback, combine_options
+
+
+def filter_options(allowed: FilterSet) -> Callable[[Callback], Callback]:
+    """Return a decorator that adds an option for each filter."""
+    options = [
+        click.option(f"--{name.replace('_', '-')}", metavar="VALUE", help=description)
+        for name, description in allowed.descriptions.items()
+    ]
+    return combine_options(*options)
+
+
+def read_filter(
+    session: Session, admin: AdminCaller, allowed: FilterSet, options: Mapping[str, str | None]
+) -> EventFilter:
+    """Parse the filter options that were passed, or raise InvalidFilter."""
+    values = {name: text for name, text in options.items() if text is not None}
+    return parse_filter(session, admin.tenant_id, allowed, values)
