@@ -67,10 +67,10 @@ def list_entries(
         spellings = {str(action), re.sub(r"^member\.", "operator.", action)}
         query = query.where(AuditEntry.action.in_(sorted(spellings)))
     if since is not None:
-        first = _first_number_since(session, chain_id, since)
+        first = find_first_number_since(session, chain_id, since)
         query = query.where(false() if first is None else AuditEntry.number >= first)
     if until is not None:
-        end = _first_number_since(session, chain_id, until)
+        end = find_first_number_since(session, chain_id, until)
         query = query if end is None else query.where(AuditEntry.number < end)
     page = fetch_page(
         session, query, list_key, by=AuditEntry.number, limit=limit, token=token, descending=True
@@ -91,7 +91,7 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
     return ChainedEntry(row, intact, ids.get(before), ids.get(after))
 
 
-def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int | None:
+def find_first_number_since(session: Session, chain_id: bytes, at: datetime) -> int | None:
     """Return the number of the first entry at or after `at`, or None."""
     query = select(AuditEntry.number).where(AuditEntry.chain_id == chain_id, AuditEntry.at >= at)
     return session.scalar(query.order_by(AuditEntry.at, AuditEntry.number).limit(1))

@@ -13,17 +13,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, select, true, update
 from sqlalchemy.orm import Session, undefer
 
-from restante.audit.entries import Actor, ActorKind
-from restante.bulk.jobs import build_end_values
+from restante.accounts.admin import AdminCaller
+from restante.audit.entries import Action, Actor, ActorKind
+from restante.bulk.jobs import BulkRequest, build_end_values, preview_job
 from restante.bulk.remaining import close_resolved_jobs
 from restante.context import context
 from restante.errors import NotFound, RestanteError
+from restante.ids import Prefix, encode_id, parse_id
 from restante.inbox.events import lookup
 from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import cancel
@@ -230,6 +233,28 @@ def _run_scan(session: Session, job: BulkJob, scan: Scan, limit: int) -> int:
     if not _update_job(session, job.job_id, is_unchanged, **values):
         raise BatchConflict
     return 0 if position is None else limit
+
+
+def amend_now(session: Session, admin: AdminCaller, request: BulkRequest) -> str:
+    """Apply a request to amend one event without a job, and return the public id of the new event.
+
+    Raises:
+        RestanteError: An error of `start_job`, or one of `SKIPPED_ERRORS`.
+    """
+    # The dry run checks the permissions and the payload. `amend` checks whether it needs force.
+    original = not_null(preview_job(session, admin, replace(request, force=True)).first_event_id)
+    copy_id = amend.amend(
+        session,
+        admin.tenant_id,
+        parse_id(Prefix.EVENT, original),
+        not_null(request.amended_payload),
+        by=admin.audit.actor,
+        reason=request.reason,
+        force=request.force,
+    )
+    close_resolved_jobs(session, admin.tenant_id)
+    admin.record(session, Action.EVENT_AMEND, original, reason=request.reason)
+    return encode_id(Prefix.EVENT, copy_id)
 
 
 def release_job(session: Session, job_id: bytes) -> None:

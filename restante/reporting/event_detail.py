@@ -31,6 +31,7 @@ from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
 from restante.models.sources import Scheme
 from restante.permissions.roles import Permission
+from restante.reporting.event_timing import EventTiming, load_timings
 from restante.storage.clock import database_now
 
 
@@ -72,6 +73,7 @@ class EventDetail(EventSummary):
     expires_at: datetime | None
     waits_until: datetime | None
     finished_at: datetime | None
+    timing: EventTiming | None
     redriven: bool
     cancel_requested: bool
     archived: bool
@@ -98,7 +100,8 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
     found = lookup.get_tenant_event(session, admin.tenant_id, event_id, RowWithPayload)
     row = found.row
     failure = failures.load_last_failure(session, found.event_id)
-    summary = summarize_event(found, database_now(session))
+    now = database_now(session)
+    summary = summarize_event(found, now)
     is_claimed = summary.status is Status.CLAIMED
     is_waiting = summary.status in (Status.SCHEDULED, Status.PENDING)
     payload, progress = _load_payload(session, found), row.progress
@@ -122,6 +125,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         expires_at=row.expires_at,
         waits_until=retention.find_expiry(session, row) if is_waiting else None,
         finished_at=row.finished_at,
+        timing=load_timings(session, [row], now).get(found.event_id),
         redriven=row.redriven,
         cancel_requested=row.cancel_requested,
         archived=found.table == "archived_event",

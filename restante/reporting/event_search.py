@@ -34,6 +34,7 @@ from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.reporting.event_conditions import EventKey, build_conditions, get_table
+from restante.reporting.event_timing import load_timings
 from restante.reporting.inbox_events import (
     INBOX_COLUMNS,
     SCHEDULED_COLUMNS,
@@ -273,7 +274,12 @@ def load_events(
     listed = table.c.event_id.in_([key.event_id for key in keys])
     rows = {row.event_id: ListedRow(*row) for row in session.execute(query.where(listed))}
     now = database_now(session)
-    return [build_event(row, now) for key in keys if (row := rows.get(key.event_id))]
+    timings = load_timings(session, list(rows.values()), now)
+    return [
+        build_event(row, now, timings.get(row.event_id))
+        for key in keys
+        if (row := rows.get(key.event_id))
+    ]
 
 
 _EVENTS = join_content(select_by_event_id(*INBOX_COLUMNS))

@@ -37,6 +37,7 @@ from restante.models.inbox import (
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.event_conditions import EventKey
+from restante.reporting.event_timing import EventTiming, load_timings
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -73,6 +74,7 @@ class ListedEvent:
     available_at: datetime
     retry_at: datetime | None
     expires_at: datetime | None
+    timing: EventTiming | None
 
 
 @dataclass(slots=True, eq=False)
@@ -149,7 +151,8 @@ def list_events(
     rows = [*unnumbered, *numbered] if newest_first else [*numbered, *unnumbered]
     now = database_now(session)
     found = pagination.paginate(session, list_key, rows, limit, _get_position)
-    return found.map(lambda row: build_event(row, now))
+    timings = load_timings(session, found.items, now)
+    return found.map(lambda row: build_event(row, now, timings.get(row.event_id)))
 
 
 def _get_position(row: ListedRow) -> Any:
@@ -273,7 +276,7 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> l
     return [ListedRow(*row) for row in session.execute(query)]
 
 
-def build_event(row: ListedRow, now: datetime) -> ListedEvent:
+def build_event(row: ListedRow, now: datetime, timing: EventTiming | None = None) -> ListedEvent:
     """Return an event as a list shows it at `now`."""
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
@@ -300,4 +303,5 @@ def build_event(row: ListedRow, now: datetime) -> ListedEvent:
         available_at=row.available_at,
         retry_at=row.not_before if state is State.DELAYED and not awaits_answer(row) else None,
         expires_at=row.expires_at,
+        timing=timing,
     )

@@ -91,7 +91,7 @@ def test_console_counts_events_and_claims(world: World, alice: Caller) -> None:
     assert "never claimed" in browser.get(f"/events/{event['event_id']}").text
     settle(alice, alice.claim()[0])
     browser.get(f"/inboxes/{alice.id}")
-    assert browser.page.one("a", href="?state=completed").one("b").text == "1"
+    assert browser.page.one("a", href="?status=completed").one("b").text == "1"
 
 
 def test_console_counts_posts(world: World, alice: Caller) -> None:

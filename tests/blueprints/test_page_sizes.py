@@ -87,7 +87,7 @@ def test_lists_without_payloads_load_none(world: World, alice: Caller) -> None:
     for request in (
         lambda: alice.get("events?correlation_id=c&limit=1000"),
         lambda: browser.get("/events?correlation_id=c&status=scheduled"),
-        lambda: browser.get(f"/inboxes/{alice.id}?state=scheduled"),
+        lambda: browser.get(f"/inboxes/{alice.id}?status=scheduled"),
     ):
         assert "evt_" in loading_at_most(world, NO_LARGE_VALUE, request).text
 

@@ -154,12 +154,12 @@ def paging(limit: int) -> Paging:
     return Paging(limit=limit, token=request.args.get("page"))
 
 
-def read_state_filter(states: Iterable[_State]) -> _State | None:
+def read_state_filter(states: Iterable[_State], name: str = "state") -> _State | None:
     """Return the state that the query string selects, if any. Raise InvalidInput if it is unknown."""
-    text = request.args.get("state")
+    text = request.args.get(name)
     selected = next((state for state in states if state == text), None)
     if text and selected is None:
-        raise InvalidInput(join_errors({"state": INVALID_CHOICE}), back_url=request.path)
+        raise InvalidInput(join_errors({name: INVALID_CHOICE}), back_url=request.path)
     return selected
 
 

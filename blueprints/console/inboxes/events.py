@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 
 from flask import Blueprint, redirect, request, url_for
@@ -25,6 +25,7 @@ from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.inbox.reading.event_chain import load_chain
 from restante.inbox.state.cancel import cancel_as_admin
 from restante.lifecycle import FINAL_STATUSES, Status
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.quarantine.republish import republish
@@ -35,6 +36,7 @@ from restante.reporting import event_detail
 from restante.reporting.conversations import load_thread
 from restante.reporting.event_labels import load_labels
 from restante.reporting.event_questions import list_questions
+from restante.reporting.inbox_changes import list_inbox_changes
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import find_wait
@@ -44,6 +46,8 @@ blueprint = Blueprint("events", __name__)
 
 MAX_CHAIN_EVENTS = 20
 MAX_THREAD_EVENTS = 20
+SLOW_WAIT = timedelta(seconds=1)
+"""The timeline of an event that waited this long includes the changes to its inbox."""
 
 
 @blueprint.get("/events")
@@ -56,7 +60,7 @@ def index(session: Session) -> Response:
 @blueprint.get("/events/<event_id>")
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, event_id: str) -> Response:
-    """Show an event with its result, but without its payload."""
+    """Show an event with its result. A quarantined event also shows its payload and stack trace."""
     return _render_event(session, event_id)
 
 
@@ -148,6 +152,12 @@ def _render_event(
     admin = current_user.admin
     raw_id = decode_id(Prefix.EVENT, event_id)
     event = event_detail.inspect_event(session, admin, raw_id)
+    quarantined = event.status is Status.QUARANTINED
+    # The read is audited, so a poll must not repeat it, and another site's link must not cause it.
+    keeps_content = quarantined and is_background_request() and "has_content" in request.args
+    is_from_other_site = request.headers.get("Sec-Fetch-Site") in ("cross-site", "same-site")
+    if quarantined and not (content or keeps_content or is_from_other_site):
+        content = event_detail.read_content(session, admin, raw_id)
     chain = load_chain(
         session, admin, raw_id if event.envelope["hops"] else None, limit=MAX_CHAIN_EVENTS
     )
@@ -167,14 +177,15 @@ def _render_event(
         audit([event.event_id], reason="result", once=is_background_request())
     is_waiting = event.status in (Status.SCHEDULED, Status.PENDING)
     wait = find_wait(session, admin.tenant_id, raw_id) if raw_id and is_waiting else None
-    timeline = build_timeline(event, questions, database_now(session))
+    timeline = build_timeline(
+        event, questions, _list_changes_during_wait(session, event), database_now(session)
+    )
     listed_ids = [event.event_id, *(item.event.event_id for item in thread)]
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
     ids.append(event.envelope["producer"]["id"])
     project = load_projects(session, admin.tenant_id).get(event.envelope["project"])
-    quarantined = event.status is Status.QUARANTINED
     same_cause = 0
     if quarantined and event.failure_signature is not None:
         same_cause = count_quarantined(session, admin, event.failure_signature)
@@ -218,9 +229,26 @@ def _render_event(
         and not quarantined
         and event.status not in FINAL_STATUSES,
         content=content,
-        poll_url=url_for("console.events.show", event_id=event_id, has_result=shows_result or None),
+        keeps_content=keeps_content,
+        poll_url=url_for(
+            "console.events.show",
+            event_id=event_id,
+            has_result=shows_result or None,
+            has_content=quarantined or None,
+        ),
         keeps_payloads=bool(project and project.keep_payload_seconds),
     )
+
+
+def _list_changes_during_wait(
+    session: Session, event: event_detail.EventDetail
+) -> list[AuditEntry]:
+    if event.timing is None or not current_user.can(Permission.AUDIT_READ):
+        return []
+    since, until = event.timing.arrived_at, event.timing.waited_until
+    if until - since < SLOW_WAIT:
+        return []
+    return list_inbox_changes(session, current_user.admin, event.recipient_id, since, until)
 
 
 def _find_assignment_id(event: event_detail.EventDetail) -> str | None:

@@ -130,7 +130,7 @@ def retry_all(agent_id: str) -> Response:
     admin = current_user.admin
     agent = run_transaction(lambda session: load_inbox(session, agent_id).agent)
     list_url = partial(
-        url_for, "console.inboxes.show", agent_id=agent_id, state="pending", retrying="yes"
+        url_for, "console.inboxes.show", agent_id=agent_id, status="pending", retrying="yes"
     )
     try:
         shown_at = datetime.fromisoformat(request.form.get("shown_at", "")).replace(tzinfo=None)

@@ -90,7 +90,7 @@ def index(session: Session) -> str:
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state."""
-    admin, state = current_user.admin, forms.read_state_filter(Status)
+    admin, state = current_user.admin, forms.read_state_filter(Status, "status")
     inbox = inboxes.read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import groupby, pairwise
-from typing import Any
 
 from blueprints.console.common.filters import consumer_label
+from restante.audit.entries import Action
 from restante.lifecycle import Status
+from restante.models.audit import AuditEntry
 from restante.reporting.event_detail import EventDetail
 from restante.reporting.event_questions import AskedQuestion
 
@@ -35,6 +36,13 @@ _ICON_AND_TITLE = {
     "expired": ("expired", "Expired"),
     "republished": ("back", "Republished"),
     "erased": ("cancelled", "Erased"),
+}
+_INBOX_CHANGES: dict[str, tuple[str, str]] = {
+    Action.AGENT_PAUSE: ("paused", "Inbox paused"),
+    Action.AGENT_RESUME: ("back", "Inbox resumed"),
+    Action.AGENT_DISABLE: ("disabled", "Agent disabled"),
+    Action.AGENT_ENABLE: ("back", "Agent enabled"),
+    Action.GRANT_ASSIGN: ("scopes", "Scopes changed"),
 }
 _CURRENT_STATES = {
     Status.QUARANTINED: "Waiting to be redriven or discarded",
@@ -84,31 +92,33 @@ class TimelineEntry:
 
 
 def build_timeline(
-    event: EventDetail, questions: Sequence[AskedQuestion], now: datetime
+    event: EventDetail,
+    questions: Sequence[AskedQuestion],
+    inbox_changes: Sequence[AuditEntry],
+    now: datetime,
 ) -> list[TimelineEntry]:
     """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
     described = {question.event.event_id for question in questions}
     entries = [entry for entry in _build_entries(event) if entry.link not in described]
     entries += _build_question_entries(questions)
+    entries += map(_build_change_entry, inbox_changes)
     entries.sort(key=lambda entry: entry.at or now)
     if state := _CURRENT_STATES.get(event.status):
         entries.append(TimelineEntry(icon="now", title=state, at=None))
     gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
     timed = [replace(entry, gap=gap) for entry, gap in zip(entries, gaps, strict=True)]
-    collapsed = [_collapse(list(group)) for _, group in groupby(timed, key=_grouping_key)]
-    return _with_last_error(collapsed, event.last_error)
+    return [_collapse(list(group)) for _, group in groupby(timed, key=_grouping_key)]
 
 
-def _with_last_error(
-    entries: list[TimelineEntry], error: Mapping[str, Any] | None
-) -> list[TimelineEntry]:
-    """Attach the last error's message to the latest failure that has the same code."""
-    for index in range(len(entries) - 1, -1, -1):
-        first = (entries[index].repeats or (entries[index],))[0]
-        if error is not None and first.title == f"{_ATTEMPT_FAILED}{error['code']}":
-            entries[index] = replace(entries[index], quoted=error["message"])
-            break
-    return entries
+def _build_change_entry(change: AuditEntry) -> TimelineEntry:
+    icon, title = _INBOX_CHANGES[change.action]
+    return TimelineEntry(
+        icon=icon,
+        title=title,
+        at=change.at,
+        actor=change.actor_id or change.current_actor_kind,
+        quoted=change.reason if change.action == Action.GRANT_ASSIGN else None,
+    )
 
 
 def _grouping_key(entry: TimelineEntry) -> object:
@@ -151,6 +161,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
+    last_message = (event.last_error or {}).get("message") or ""
     resumed = {step["generation"] - 1 for step in event.timeline if step["kind"] == "resumed"}
     for step in event.timeline:
         if step["kind"] in ("lease_expired", "quarantined") and step["generation"] in resumed:
@@ -163,6 +174,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             icon, title, reason = "failed", f"{_ATTEMPT_FAILED}{reason}", None
         elif step["kind"] == "released":
             icon = "back"
+        elif step["kind"] == "rejected" and reason and last_message.startswith(reason):
+            reason = None  # The page shows the last error above the timeline.
         corrected = _CORRECTED.match(reason or "")
         yield TimelineEntry(
             icon=icon,

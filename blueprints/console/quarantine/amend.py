@@ -6,7 +6,7 @@ import json
 from dataclasses import replace
 
 import orjson
-from flask import Blueprint, redirect, render_template, request
+from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
@@ -14,10 +14,10 @@ from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.json_viewer import format_json
 from blueprints.console.common.lookups import load_names
-from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
 from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
+from restante.bulk.runner import SKIPPED_ERRORS, amend_now
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.json_text import MAX_DEPTH, NESTED
@@ -41,8 +41,8 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
-    if step == "go" and (job_url := forms.previous_result(session)):
-        return redirect(job_url, 303)
+    if step == "go" and (copy_url := forms.previous_result(session)):
+        return redirect(copy_url, 303)
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if event.assigned or not quarantined:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
@@ -69,9 +69,12 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
             error = "This event might run twice or in the wrong order. Select “Amend anyway” to continue."
     if step == "go" and error is None:
         try:
-            return start_job_once(session, order)
-        except ValidationFailed:
+            copy_id = amend_now(session, admin, order)
+        except (ValidationFailed, *SKIPPED_ERRORS):
             return render_template("console/quarantine/no_matches.html"), 409
+        copy_url = url_for("console.events.show", event_id=copy_id)
+        forms.save_result(session, copy_url)
+        return redirect(copy_url, 303)
     return render_form(
         "console/quarantine/amend_event.html",
         event=event,
@@ -100,7 +103,7 @@ def _needs_force(session: Session, admin: AdminCaller, order: jobs.BulkRequest) 
         return not jobs.preview_job(
             session, admin, replace(order, force=False, amended_payload=b"{}")
         ).total
-    except ValidationFailed:  # The event has left the quarantine. The job will report that.
+    except ValidationFailed:  # The event has left the quarantine. Amending will report that.
         return False
 
 

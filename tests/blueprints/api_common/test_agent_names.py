@@ -99,10 +99,11 @@ def test_filters_accept_names(admin: Caller, alice: Caller, bob: Caller) -> None
         settle_next(agent, "reject", reason="no")
     for path, key in (
         ("events?recipient=", "events"),
-        ("admin/quarantine?recipient_id=", "events"),
         ("admin/audit?target=", "entries"),
     ):
         assert admin.get(f"{path}alice").json[key] == admin.get(path + alice.id).json[key] != []
         assert admin.get(f"{path}Alice").json[key] == admin.get(f"{path}alice%20").json[key] == []
-    body = {"filter": {"recipient_id": "bob"}, "reason": "r"}
+    for name, status in (("alice", 200), (alice.id, 200), ("Alice", 422), ("alice%20", 422)):
+        assert admin.get(f"admin/quarantine?recipient={name}").status_code == status
+    body = {"filter": {"recipient": "bob"}, "reason": "r"}
     assert admin.post("admin/quarantine/discard", body).status_code < 300

@@ -286,7 +286,7 @@ def test_long_words_do_not_overflow_on_phones(server: SeededServer, page: Page) 
 
 
 def test_all_rows_of_a_page_are_selected_and_cancelled(server: SeededServer, page: Page) -> None:
-    page.goto(f"/inboxes/{server.agents['night-batch'].id}?state=pending")
+    page.goto(f"/inboxes/{server.agents['night-batch'].id}?status=pending")
     cancel = page.get_by_role("button", name="Cancel selected")
     expect(cancel).to_be_disabled()
     page.get_by_label("Select all rows").check()

@@ -157,7 +157,7 @@ def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Ca
         ("scheduled", {later["event_id"]}),
         ("cancelled", set()),
     ):
-        browser.get(f"/inboxes/{alice.id}?state={state}")
+        browser.get(f"/inboxes/{alice.id}?status={state}")
         links = {
             item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
         }
@@ -170,7 +170,7 @@ def test_inbox_events_are_paginated(world: World, alice: Caller, bob: Caller, st
     later = {"delay_seconds": 600} if state == "scheduled" else {}
     ids = [bob.publish(alice, priority=n % 3, **later)[0]["event_id"] for n in range(30)]
     browser = signed_in(world)
-    browser.get(f"/inboxes/{alice.id}?state={state}")
+    browser.get(f"/inboxes/{alice.id}?status={state}")
     seen = []
     while True:
         seen += [

@@ -106,7 +106,7 @@ def test_search_stays_within_the_filter_and_the_tenant(
         "",
         f"cause={signature}",
         f"recipient={alice.id}",
-        f"recipient={bob.id}&state=scheduled",
+        f"recipient={bob.id}&status=scheduled",
     ):
         assert search_payloads(rival, "n", f"/events/payloads?{query}") == [], query
 

@@ -13,7 +13,7 @@ from tests.support.world import Caller, World, verbs
 
 def open_list(world: World, agent: Caller) -> Browser:
     browser = signed_in(world)
-    browser.get(f"/inboxes/{agent.id}?state=pending&retrying=yes")
+    browser.get(f"/inboxes/{agent.id}?status=pending&retrying=yes")
     return browser
 
 

@@ -162,3 +162,29 @@ def test_quarantine_shows_what_tells_two_causes_apart(
     assert [reason for reason in reasons if reason in browser.page.text] == reasons
     set_redacted_paths(world, "/n")
     assert (reasons[0] in browser.get("/quarantine").text) == (field == "message")
+
+
+def test_quarantined_event_shows_its_error_once_with_trace_and_payload(
+    world: World, alice: Caller
+) -> None:
+    (event,) = alice.publish(alice, max_attempts=1, payload={"iban": "DE02", "city": "Bergen"})
+    fail_next(alice, message="The ledger is down")
+    browser, path = signed_in(world), f"/events/{event['event_id']}"
+
+    def count_texts() -> list[int]:
+        texts = ("The ledger is down", FUNCTION, "DE02", "Bergen")
+        return [browser.page.text.count(text) for text in texts]
+
+    browser.get(path, headers={"Sec-Fetch-Site": "cross-site"})
+    assert count_texts() == [1, 0, 0, 0]
+    browser.get(path)
+    assert count_texts()[:2] == [1, 1]
+    assert "DE02" in browser.page.text
+    poll_url = browser.page.one("div", id="poll").attributes["hx-get"]
+    browser.get(poll_url, headers={"HX-Request": "true", "HX-Trigger": "poll"})
+    assert "hx-swap-oob" not in browser.page.one("section", id="payload").attributes
+    assert actions(world).count(("payload.read", "done")) == 1
+    set_redacted_paths(world, "/iban")
+    browser.get(path)
+    assert count_texts()[:3] == [1, 0, 0]
+    assert "Bergen" in browser.page.text

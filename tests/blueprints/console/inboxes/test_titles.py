@@ -62,7 +62,7 @@ def test_pages_show_the_title_unless_it_is_redacted(
         "/conversations?correlation_id=c",
         inbox,
         f"{inbox}/in-flight",
-        f"{inbox}?state=pending&retrying=1",
+        f"{inbox}?status=pending&retrying=1",
     ):
         page = browser.get(path)
         assert (page.status_code, "average" in page.text) == (200, not is_redacted), path

@@ -162,7 +162,7 @@ def test_inbox_groups_its_events_and_the_list_shows_the_root_cause(
     assert "1 event is waiting for a retry" in page
     assert "1 event is waiting for an answer" in page
     assert "Waiting for a retry" in read(admin, "/inboxes")
-    assert asker["event_id"] not in admin.get(f"{path}?state=pending&retrying=yes").text
+    assert asker["event_id"] not in admin.get(f"{path}?status=pending&retrying=yes").text
 
 
 def test_agent_without_a_stream_shows_when_it_was_last_seen(

@@ -56,9 +56,9 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
         True,
     )
     browser.send(path, step="go", why="w", force="yes")
-    assert browser.answer.headers["Location"].startswith("/jobs/job_")
-    run_bulk_jobs(world)
-    assert alice.claim()[0]["corrects"] == late["event_id"]
+    (copy,) = alice.claim()
+    assert browser.answer.headers["Location"] == f"/events/{copy['event_id']}"
+    assert copy["corrects"] == late["event_id"]
 
 
 def test_form_explains_a_reserved_type(world: World, alice: Caller, bob: Caller) -> None:

@@ -61,7 +61,8 @@ class Browser:
 
     def send(self, action: str, index: int = 0, **typed: str) -> TestResponse:
         """Fill in the form of the page that has this action, and send it."""
-        return self.post(action, {**self.page.form(action, index), **typed})
+        url = self.page.find_form(action, index).attributes["action"]
+        return self.post(url, {**self.page.form(action, index), **typed})
 
     def follow(self) -> TestResponse:
         """Follow the current response's redirect, if it has one."""

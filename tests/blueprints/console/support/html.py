@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -55,9 +56,14 @@ class Element:
         assert len(found) == 1, f"{len(found)} of <{tag}> {attributes} in {self.text[:300]}"
         return found[0]
 
+    def find_form(self, action: str, index: int = 0) -> Element:
+        """Return a form by its action, which may also have the parameter `back`."""
+        forms = self.all("form")
+        return [f for f in forms if without_back(f.attributes.get("action", "")) == action][index]
+
     def form(self, action: str, index: int = 0) -> dict[str, str]:
         """Return the fields that a form would submit, including those linked by a `form` attribute."""
-        found = self.all("form", action=action)[index]
+        found = self.find_form(action, index)
         owner = found.attributes.get("id")
         inside = [one for one in found if "form" not in one.attributes]
         inside += [one for one in self if owner and one.attributes.get("form") == owner]
@@ -111,3 +117,8 @@ def parse(text: str) -> Element:
     builder.close()
     assert len(builder.open) == 1, f"<{builder.open[-1].tag}> is never closed"
     return builder.open[0]
+
+
+def without_back(url: str) -> str:
+    """Return a URL without the parameter that leads back to a filtered list."""
+    return re.sub(r"(?<=[?&])back=[^&#]*&|[?&]back=[^&#]*(?=#|$)", "", url)

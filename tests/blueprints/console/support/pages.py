@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.blueprints.console.support.html import without_back
 from tests.blueprints.console.support.browser import Browser, visit
 from tests.support.world import World
 
@@ -9,8 +10,8 @@ REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
 
 
 def links(browser: Browser, start: str) -> list[str]:
-    """Return the page's link targets that start with the given prefix."""
-    found = [a.attributes["href"] for a in browser.page.all("a")]
+    """Return the page's link targets that start with the given prefix, without `back`."""
+    found = [without_back(a.attributes["href"]) for a in browser.page.all("a")]
     return [href for href in found if href.startswith(start)]
 
 
