@@ -16,6 +16,7 @@ from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
 from blueprints.console.common.layout import NAV_ITEMS
 from blueprints.console.common.responses import ErrorPage
+from blueprints.console.common.return_link import find_return_url
 from blueprints.console.login.sudo import sudo_url
 from restante import errors
 from restante.permissions.roles import PermissionDenied, SudoRequired
@@ -108,7 +109,7 @@ def render_error(error: Exception) -> Response:
         title=page.title,
         text=text,
         public_url=app_state().settings.public_url if isinstance(error, WrongHost) else None,
-        back_url=error.back_url if isinstance(error, InvalidInput) else None,
+        back_url=find_return_url() or (error.back_url if isinstance(error, InvalidInput) else None),
         sign_in_url=responses.sign_in_url() if isinstance(error, SignedOut) else None,
         list_page=sections[0] if sections else None,
     )

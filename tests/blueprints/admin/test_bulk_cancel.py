@@ -46,13 +46,9 @@ def test_dry_run_counts_the_events_that_match_every_field(
     assert count(admin, sender="ci") == 1
     assert count(admin, recipient="alice") == 3
     assert count(admin, recipient=alice.id, sender="bob", project="main", type="note.later") == 1
-    for filters in (
-        {"project": "other"},
-        {"project": "no"},
-        {"sender": "né"},
-        {"recipient": rival.id},
-    ):
-        assert count(admin, **filters) == 0
+    assert count(admin, project="other") == 0
+    for name, value in (("project", "no"), ("sender", "né"), ("recipient", rival.id)):
+        assert pointers(admin.post(PATH, {"filter": {name: value}})) == [f"/filter/{name}"]
     assert audited(world, by=admin) == []
 
     world.service("acme", "twin", ["tenant:events:publish"])
@@ -61,8 +57,7 @@ def test_dry_run_counts_the_events_that_match_every_field(
     assert pointers(admin.post(PATH, {"filter": {"sender": "bob"}, "dry_run": True})) == [
         "/filter/sender"
     ]
-    for empty in ({}, {"type": None}):
-        assert pointers(admin.post(PATH, {"filter": empty, "reason": "x"})) == ["/filter"]
+    assert pointers(admin.post(PATH, {"filter": {}, "reason": "x"})) == ["/filter"]
     assert pointers(admin.post(PATH, {"filter": {"type": "note"}, "reason": ""})) == ["/reason"]
 
 

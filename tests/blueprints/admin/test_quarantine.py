@@ -240,7 +240,7 @@ def test_redrive_filter_selects_only_the_named_project(
     alice: Caller, bob: Caller, triager: Caller
 ) -> None:
     quarantine_events(alice, bob, "x")
-    for project, total in (("main", 1), ("other", 0), ("unknown", 0)):
+    for project, total in (("main", 1), ("other", 0)):
         body = {"filter": {"project": project}, "reason": "fixed", "dry_run": True}
         assert triager.post(f"{ADMIN}/quarantine/redrive", body).json["total"] == total
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from urllib.parse import parse_qs, urlsplit
+
 import pytest
 
-from tests.blueprints.console.support.browser import Browser
+from restante.context import SessionTimeouts
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.failures import ERROR, release_all
 from tests.blueprints.support.events import quarantine_events
-from tests.support.world import Caller
+from tests.support.world import Caller, World
 
 
 def click(browser: Browser, start: str) -> None:
@@ -72,3 +75,18 @@ def test_link_leads_only_to_a_list(admin: Browser) -> None:
     ):
         assert admin.get("/events/cancel", query_string={"back": url}).status_code == 200
         assert read_return_links(admin) == [], url
+
+
+def test_link_survives_signing_in_again(world: World, alice: Caller, bob: Caller) -> None:
+    quarantine_events(alice, bob, "x")
+    member = make_member(world)
+    browser = signed_in(world, member)
+    browser.get("/quarantine?code=rejected")
+    click(browser, "/quarantine/redrive")
+    world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
+    sign_in_url = browser.send("/quarantine/redrive").headers["Location"]
+    browser = signed_in(world, member)
+    browser.get(parse_qs(urlsplit(sign_in_url).query)["next"][0])
+    browser.follow()
+    assert browser.heading == "Redrive 1 event"
+    assert read_return_links(browser) == ["/quarantine?code=rejected"]

@@ -7,6 +7,7 @@ import pytest
 from restante.models.members import Role
 from restante.reporting import event_search
 from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.pages import row_event_ids
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, verbs
@@ -80,7 +81,7 @@ def test_suggestions_are_escaped_options(world: World, alice: Caller, bob: Calle
 
 def filter_events(browser: Browser, path: str) -> list[str]:
     assert browser.get(path).status_code == 200
-    return [cell.all("a")[0].attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
+    return row_event_ids(browser)
 
 
 def find_older_url(browser: Browser) -> str:

@@ -12,11 +12,11 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.audit.entries import IN_PROCESS
+from restante.audit.entries import IN_PROCESS, Action
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.members import Role
-from restante.reporting import event_search
+from restante.reporting import event_search, inbox_changes
 from restante.reporting.event_counts import count_events
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.id_search import complete_event_id
@@ -71,6 +71,7 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
         ({"ordering_key": "Key"}, 0, STEP_ROWS),
         ({"type": "rare"}, 0, STEP_ROWS),
         ({"sender": "none"}, 0, STEP_ROWS),
+        ({"sender_id": "none"}, 0, STEP_ROWS),
         ({"project_id": q}, 0, STEP_ROWS),
         ({"recipient_id": inbox.id}, PAGE, PAGE_ROWS),
         ({"recipient_id": inbox.id, "type": "rare"}, PAGE, PAGE_ROWS + EVENTS),
@@ -99,3 +100,25 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
     }
     for name, work in others.items():
         assert cost_of(database, work).rows <= STEP_ROWS, name
+
+
+def test_inbox_changes_read_few_audit_entries(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inbox_changes, "SCAN_LIMIT", 10)
+    admin, since = make_tenant(database).admin, database.run(database_now)
+
+    def fill_log(session: Session) -> None:
+        for _ in range(200):
+            admin.record(session, Action.AGENT_PAUSE, "other")
+        admin.record(session, Action.AGENT_PAUSE, "wanted")
+        for _ in range(200):
+            admin.record(session, Action.AGENT_UPDATE, "wanted")
+
+    def count_changes(session: Session) -> int:
+        until = since + timedelta(days=1)
+        return len(inbox_changes.list_inbox_changes(session, admin, "wanted", since, until))
+
+    database.run(fill_log)
+    assert database.run(count_changes) == 1
+    assert cost_of(database, count_changes).rows <= 100

@@ -37,7 +37,7 @@ def test_search_in_several_transactions_finds_each_event_once(
     inbox.publish_many([inbox.publication(project="q")] * 4)
     pending = inbox.publish_many([inbox.publication(priority=n % 2) for n in range(5)])
     selection = select_waiting(
-        inbox.database, inbox.tenant.admin, EventFilter(recipient_id=inbox.id)
+        inbox.database, inbox.tenant.admin, EventFilter(project_id=inbox.tenant.projects["p"].id)
     )
     assert selection.events == [event.event_id for event in (*scheduled, last, *reversed(pending))]
     assert not selection.capped
@@ -59,6 +59,6 @@ def test_event_that_becomes_the_head_of_its_key_during_the_search_is_found(
 
     monkeypatch.setattr(RepeatedSelect, "rows_for_each", search_and_ack)
     selection = select_waiting(
-        inbox.database, inbox.tenant.admin, EventFilter(recipient_id=inbox.id)
+        inbox.database, inbox.tenant.admin, EventFilter(project_id=inbox.tenant.projects["p"].id)
     )
     assert (heads, selection.events) == ([], [second.event_id])

@@ -23,7 +23,7 @@ def test_cancel_and_erase_finish_without_a_server(cli: ServerCli) -> None:
 
     cancel = "event cancel --tenant acme --recipient alice"
     assert cli.run("event cancel --tenant acme").exit_code == 2
-    assert cli.run(cancel, "--type", "").exit_code == 2
+    assert "--type: The value is empty" in cli.error(cancel, "--type", "")
     for option in ("--recipient", "--sender", "--project"):
         assert "'typo'" in cli.error("event cancel --tenant acme", option, "typo")
     assert "No agent" in cli.error(cancel, "--sender", f"svc_{'0' * 32}")

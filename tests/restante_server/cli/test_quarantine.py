@@ -65,7 +65,7 @@ def test_redrive_and_discard_finish_without_a_server(
     first, *rest = (reject(alice) for _ in range(4))
     assert list_ids(cli, "--recipient", "alice", "--since", "2020-01-01T00:00+02:00")[-1] == first
     assert (len(list_ids(cli, "--since", "1h")), list_ids(cli, "--until", "1h")) == (4, [])
-    assert cli.run("quarantine list --tenant acme --since", "9" * 30 + "d").exit_code == 2
+    assert "--since: " in cli.error("quarantine list --tenant acme --since", "9" * 30 + "d")
     assert "broken" in cli.run("quarantine list --tenant acme").stdout
     assert list_ids(cli, "--project", "other") == []
     assert "'alcie'" in cli.error("quarantine discard --tenant acme --recipient alcie")

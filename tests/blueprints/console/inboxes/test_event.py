@@ -18,18 +18,17 @@ from tests.blueprints.console.support.browser import (
 from tests.blueprints.console.support.escaping import ATTACKS, skeleton
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.administration import run_bulk_jobs
 from tests.blueprints.support.events import quarantine_events
 from tests.blueprints.support.resources import expire_by_retention
 from tests.support.world import Caller, World, unknown_id, verbs
 
 
-def test_timeline_is_shown_and_payload_only_on_request(
+def test_link_from_another_site_shows_the_timeline_but_no_payload(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     (event,) = quarantine_events(alice, bob, "not for me")
     browser = signed_in(world)
-    browser.get(f"/events/{event}")
+    browser.get(f"/events/{event}", headers={"Sec-Fetch-Site": "cross-site"})
     page = browser.page
     actual = [li.one("strong").text for li in page.one("ol", **{"class": "timeline"}).all("li")]
     assert actual == [
@@ -125,15 +124,15 @@ def test_amend_validates_previews_and_creates_a_correction(
     browser.send(path, step="go")
     assert (browser.answer.status_code, "Enter a reason" in browser.page.text) == (422, True)
     form = {**browser.page.form(path), "step": "go", "why": "a slip of the producer"}
-    job = browser.post(path, form).headers["Location"]
-    assert job.startswith("/jobs/job_")
-    run_bulk_jobs(world)
-    assert browser.post(path, form).headers["Location"] == job
+    location = browser.post(path, form).headers["Location"]
+    assert browser.post(path, form).headers["Location"] == location
     (claimed,) = alice.claim()
     assert (claimed["payload"], claimed["corrects"]) == ({"n": 2}, event)
     browser.get(f"/events/{event}")
     assert "A corrected event replaced this event" in browser.page.text
     correction = f"/events/{claimed['event_id']}"
+    assert location == correction
+    assert actions(world).count(("event.amend", "done")) == 1
     assert correction in [a.attributes["href"] for a in browser.page.all("a")]
     browser.get(correction)
     assert f"/events/{event}" in [a.attributes["href"] for a in browser.page.all("a")]
@@ -201,7 +200,6 @@ def test_event_fields_are_escaped(world: World, attack: str) -> None:
         shown = [parse(browser.get(path).text) for path in pages]
         browser.get(f"/search?q={name}")
         browser.get(pages[0])
-        browser.submit(f"{pages[0]}/payload#payload")
         shown.append(browser.page)
         browser.send(f"{pages[0]}/amend")
         shown.append(browser.page)

@@ -8,6 +8,7 @@ from restante.models.members import Role
 from restante.reporting import event_search
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.failures import ERROR, release_all
+from tests.blueprints.console.support.pages import row_event_ids
 from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
@@ -15,7 +16,7 @@ from tests.support.world import Caller, World
 def list_event_ids(browser: Browser, path: str = "/events") -> list[str]:
     """Open a list page and return its event IDs in order."""
     assert browser.get(path).status_code == 200
-    return [item.all("a")[0].attributes["href"][8:] for item in browser.page.all("th", scope="row")]
+    return row_event_ids(browser)
 
 
 def test_events_are_listed_newest_first_and_filtered(

@@ -6,7 +6,7 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import actions, signed_in
-from tests.blueprints.console.support.pages import row_headings
+from tests.blueprints.console.support.pages import row_event_ids, row_headings
 from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -54,7 +54,8 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
         in browser.page.one("div", role="alert").text
     )
     assert browser.page.all("th", scope="row") == []
-    for path in (f"/inboxes/{alice.id}", "/callbacks", "/assignments"):
+    assert browser.get(f"/inboxes/{alice.id}?status=nonsense").status_code == 422
+    for path in ("/callbacks", "/assignments"):
         assert browser.get(f"{path}?state=nonsense").status_code == 422, path
         assert "State: This value is not one of the available options" in browser.page.text
 
@@ -158,10 +159,7 @@ def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Ca
         ("cancelled", set()),
     ):
         browser.get(f"/inboxes/{alice.id}?status={state}")
-        links = {
-            item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
-        }
-        assert links == {f"/events/{event}" for event in expected}, state
+        assert set(row_event_ids(browser)) == set(expected), state
 
 
 @pytest.mark.slow
@@ -173,15 +171,13 @@ def test_inbox_events_are_paginated(world: World, alice: Caller, bob: Caller, st
     browser.get(f"/inboxes/{alice.id}?status={state}")
     seen = []
     while True:
-        seen += [
-            item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
-        ]
+        seen += row_event_ids(browser)
         more = browser.page.all("a", rel="next")
         if not more:
             break
         browser.get(more[0].attributes["href"])
     assert len(seen) == 30
-    assert set(seen) == {f"/events/{event}" for event in ids}
+    assert set(seen) == set(ids)
 
 
 def test_admin_can_pause_resume_disable_and_enable(

@@ -12,6 +12,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
+from tests.blueprints.console.support.pages import row_event_ids
 from tests.blueprints.console.support.payloads import IBAN, search_payloads, set_redacted_paths
 from tests.blueprints.support.events import quarantine_events, settle_next
 from tests.support.world import Caller, World
@@ -79,7 +80,7 @@ def test_search_stops_at_its_limit_and_continues(
     assert "Searched 2 events, back to" in browser.page.text
     (more,) = (a for a in browser.page.all("a") if a.text == "Search older events")
     browser.get(more.attributes["href"])
-    assert browser.page.one("th", scope="row").one("a", href=f"/events/{oldest['event_id']}")
+    assert row_event_ids(browser) == [oldest["event_id"]]
 
 
 def test_search_stays_within_the_filter_and_the_tenant(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.console.support.browser import actions, add_colleague, signed_in
+from tests.blueprints.console.support.browser import actions, add_colleague, signed_in, visit
 from tests.blueprints.console.support.payloads import IBAN, open_payload, set_redacted_paths
 from tests.blueprints.support.events import quarantine_events, settle_next
 from tests.support.world import Caller, World, unknown_id
@@ -117,7 +117,7 @@ def test_payload_line_named_by_the_error_is_highlighted(
     (held,) = alice.claim()
     refusal = {"claim_generation": held["claim_generation"], "reason": "no currency at /lines/1"}
     alice.post(f"A/inbox/{event['event_id']}/reject", refusal)
-    browser = open_payload(signed_in(world), event["event_id"])
+    browser = visit(world, f"/events/{event['event_id']}")
     (line,) = browser.page.all("summary", **{"class": "error-line"})
     (parent,) = [item for item in browser.page.all("details") if line in item.children[:1]]
     assert '"b": 2' in parent.text
@@ -166,7 +166,7 @@ def test_repeated_failures_are_grouped_and_thread_is_nested(
     actual = [item.text for item in story.all("strong")]
     assert actual[2] == "3 attempts failed: E_X"
     assert story.all("span", **{"class": "chip"})[0].text == "claim 1\N{EN DASH}3"
-    assert story.one("blockquote").text == "no field"
+    assert browser.page.text.count("no field") == 1
     thread = browser.page.one("ol", **{"class": "thread"}).all("a")
     assert [(a.attributes["href"], a.attributes.get("class")) for a in thread] == [
         (f"/events/{first['event_id']}", None),

@@ -27,7 +27,7 @@ def test_trace_is_stored_once_and_shown_only_by_an_audited_read(
     for response in (
         alice.get(f"events/{event_id}"),
         bob.get(f"A/inbox/{event_id}"),
-        browser.get(f"/events/{event_id}"),
+        browser.get(f"/events/{event_id}", headers={"Sec-Fetch-Site": "cross-site"}),
     ):
         assert ("KeyError" in response.text, FUNCTION in response.text) == (True, False)
     assert FUNCTION not in str(alice.claim()) + caplog.text

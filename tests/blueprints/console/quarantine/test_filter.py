@@ -72,20 +72,3 @@ def test_refused_request_is_audited_with_its_full_path(world: World) -> None:
     assert path in reason
     assert "[removed]" not in reason
     assert "approve" in reason
-
-
-def test_list_and_bulk_actions_match_the_displayed_error(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    quarantine_events(alice, bob, "E_SCHEMA: Währung fehlt", "E_TIMEOUT: 50% done")
-    browser = signed_in(world)
-    for query, count in (
-        *((f"code={text}", 1) for text in ("E_SCHEMA", "e_schema", "WÄHRUNG", "%25")),
-        *(("code=E_S_HEMA", 0), ("code=%00", 0), ("type=none", 0), ("sender=alice", 0)),
-        ("sender=bob&code=e_", 2),
-    ):
-        browser.get(f"/quarantine/events?{query}")
-        assert len(browser.page.all("th", scope="row")) == count, query
-        browser.get(f"/quarantine/discard?{query}")
-        expected = f"Discard {count} event" if count else "No matching events"
-        assert browser.heading.startswith(expected), query

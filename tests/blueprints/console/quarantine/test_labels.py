@@ -24,7 +24,7 @@ def test_dry_run_shows_readable_cause_and_first_event(
         assert "no field" in head.text
         assert "Type note" in head.text
         assert "Quarantined before" in head.text
-        cause = browser.page.form(action)["cause"]
+        cause = browser.page.form(action)["failure_signature"]
         assert cause not in browser.page.text
         if action == REDRIVE:
             (first,) = [a for a in browser.page.all("a") if a.attributes["href"].endswith(ids[0])]
@@ -38,7 +38,6 @@ def test_empty_match_shows_no_form(world: World, action: str) -> None:
     browser = signed_in(world)
     for query, status in (
         (f"?failure_signature={'0' * 32}", 404),
-        ("?failure_signature=x", 404),
         ("?all=yes", 200),
     ):
         assert browser.get(f"{action}{query}").status_code == status

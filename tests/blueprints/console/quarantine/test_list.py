@@ -23,7 +23,7 @@ def test_empty_quarantine_shows_an_explanation(world: World) -> None:
     assert "fails too many times" in browser.page.text
     assert links(browser, REDRIVE) == []
     browser.get("/quarantine?code=E_NONE")
-    assert "No events match error “E_NONE”" in browser.page.text
+    assert "No events match error code “E_NONE”" in browser.page.text
     assert "/quarantine" in links(browser, "/quarantine")
 
 
@@ -209,7 +209,7 @@ def test_events_are_paginated_and_filtered(world: World, alice: Caller, bob: Cal
     browser.get("/quarantine/events?recipient=alice&project=main")
     assert len(browser.page.all("input", name="event")) == 20
     older = browser.page.one("a", rel="next")
-    browser.get(f"/quarantine/events{older.attributes['href']}")
+    browser.get(older.attributes["href"])
     assert len(browser.page.all("input", name="event")) == 5
     for other in (
         "recipient=nobody",

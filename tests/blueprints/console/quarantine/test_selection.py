@@ -53,9 +53,7 @@ def selected_ids(browser: Browser, action: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("action", ACTIONS)
-@pytest.mark.parametrize(
-    "query", ["?draft=x", f"?draft={'0' * 32}", "?recipient=", "?counted=2031-05-01"]
-)
+@pytest.mark.parametrize("query", ["?draft=x", f"?draft={'0' * 32}", "?counted=2031-05-01"])
 def test_url_without_selection_returns_422(browser: Browser, action: str, query: str) -> None:
     assert browser.get(f"{action}{query}").status_code == 422
     assert browser.heading == "No events selected"
@@ -68,7 +66,7 @@ def test_url_without_selection_returns_422(browser: Browser, action: str, query:
 def test_form_without_selection_returns_422(browser: Browser, action: str) -> None:
     add_colleague(browser.world)
     form = {"csrf": browser.token(), "why": "w", "total": "3", "matched": "3", "typed": "3"}
-    for more in ({}, {"step": "check"}, {"why": ""}, {"to": "discard"}):
+    for more in ({}, {"why": ""}, {"to": "discard"}):
         assert browser.post(action, {**form, **more}).status_code == 422
         assert browser.heading == "No events selected"
 
@@ -136,8 +134,10 @@ def test_long_url_survives_session_timeout(
     "wrong",
     [
         "inbx=alice",
+        "recipient=",
+        "all=yes&recipient=",
         "recipient=alice&recipient=bob",
-        "recipient=alice&reason=x",
+        "recipient=alice&quarantine_reason=x",
         "recipient=alice&all=no",
         "all=x",
     ],

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.blueprints.console.support.html import without_back
 from tests.blueprints.console.support.browser import Browser, visit
+from tests.blueprints.console.support.html import without_back
 from tests.support.world import World
 
 REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
@@ -40,3 +40,9 @@ def list_alerts(world: World) -> list[str]:
 
 def row_headings(browser) -> list[str]:
     return [item.text for item in browser.page.all("th", scope="row")]
+
+
+def row_event_ids(browser: Browser) -> list[str]:
+    """Return the IDs of the events that the page lists, in order."""
+    urls = [cell.all("a")[0].attributes["href"] for cell in browser.page.all("th", scope="row")]
+    return [without_back(url).removeprefix("/events/") for url in urls]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.blueprints.console.support.browser import Browser
+from tests.blueprints.console.support.pages import row_event_ids
 from tests.support.world import World
 
 IBAN = "DE02120300000000202051"
@@ -35,4 +36,4 @@ def search_payloads(browser: Browser, text: str, path: str = "/events/payloads")
     browser.get("/events")
     assert browser.post(path, {"csrf": browser.token(), "text": text}).status_code == 303
     assert browser.follow().status_code == 200
-    return [cell.all("a")[0].attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
+    return row_event_ids(browser)
