@@ -161,6 +161,19 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
+    yield from _build_step_entries(event)
+    if event.status is Status.COMPLETED and event.finished_at is not None:
+        person = event.answered_by["email"] if event.answered_by else None
+        title = "Answered" if person else "Completed"
+        yield TimelineEntry(icon="completed", title=title, at=event.finished_at, actor=person)
+    kinds = {entry["kind"] for entry in event.timeline}
+    if event.status is Status.EXPIRED and "expired" not in kinds:
+        at = event.finished_at or event.expires_at
+        limit = "the end of the retention period" if event.expired_by_retention else "its deadline"
+        yield TimelineEntry(icon="expired", title=f"Expired at {limit}", at=at)
+
+
+def _build_step_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     last_message = (event.last_error or {}).get("message") or ""
     resumed = {step["generation"] - 1 for step in event.timeline if step["kind"] == "resumed"}
     for step in event.timeline:
@@ -188,15 +201,6 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             quoted=None if step["kind"] == "asked" else reason,
             link={"asked": reason, "discarded": corrected and corrected[1]}.get(step["kind"]),
         )
-    if event.status is Status.COMPLETED and event.finished_at is not None:
-        person = event.answered_by["email"] if event.answered_by else None
-        title = "Answered" if person else "Completed"
-        yield TimelineEntry(icon="completed", title=title, at=event.finished_at, actor=person)
-    kinds = {entry["kind"] for entry in event.timeline}
-    if event.status is Status.EXPIRED and "expired" not in kinds:
-        at = event.finished_at or event.expires_at
-        limit = "the end of the retention period" if event.expired_by_retention else "its deadline"
-        yield TimelineEntry(icon="expired", title=f"Expired at {limit}", at=at)
 
 
 def _build_question_entries(questions: Sequence[AskedQuestion]) -> Iterator[TimelineEntry]:

@@ -16,10 +16,10 @@ from tests.support.world import Caller, World
 
 TEMPLATES = ROOT / "templates" / "console"
 FIXED_BY_URL = {
-    "payload is none",
+    "not keeps_content and (payload is none or quarantined)",
     "not keeps_result",
-    "progress is none",
-    "trace is none",
+    "not keeps_content and (progress is none or quarantined)",
+    "not keeps_content and (trace is none or quarantined)",
     "group",
     "cell in cells",
     "cell.project == project",

@@ -48,7 +48,7 @@ def test_back_returns_to_payloads_and_to_the_page_of_a_secret(
             page.wait_for_url("**/events/payloads?*")
             page.locator("tbody th a").click()
             page.get_by_role("button", name="Show payload").first.click()
-            page.wait_for_url("**/payload?view=*")
+            page.wait_for_url(lambda url: "/payload?view=" in url)
             page.goto("/inboxes/new")
             page.go_back()
             expect(page.locator("main")).to_contain_text("Nordvik")

@@ -21,6 +21,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.callbacks import CallbackSetup
+from tests.blueprints.console.support.pages import links
 from tests.blueprints.support.callbacks import SECRET, call_out_to, register, registered
 from tests.support.world import unknown_id
 
@@ -136,7 +137,7 @@ def test_overview_reports_pending_and_suspended_callbacks(webhook: CallbackSetup
         webhook.does(callback_id, step)
         assert told() == then
     browser.get(suspended)
-    assert f"/callbacks/{callback_id}" in [a.attributes["href"] for a in browser.page.all("a")]
+    assert f"/callbacks/{callback_id}" in links(browser, "/callbacks/")
 
 
 @pytest.mark.parametrize("why", ["", "   ", "x" * 501])

@@ -15,6 +15,7 @@ from tests.blueprints.console.support.browser import (
     audit_entries,
     signed_in,
 )
+from tests.blueprints.console.support.html import without_back
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign, read
 from tests.blueprints.support.events import settle_next
@@ -25,7 +26,8 @@ def list_assignment_ids(browser: Browser, path: str = "/assignments") -> list[st
     """Open a list page and return its assignment IDs in order."""
     assert browser.get(path).status_code == 200
     return [
-        item.all("a")[0].attributes["href"][13:] for item in browser.page.all("th", scope="row")
+        without_back(item.all("a")[0].attributes["href"])[13:]
+        for item in browser.page.all("th", scope="row")
     ]
 
 
