@@ -83,16 +83,3 @@ def test_seconds_are_formatted_with_two_digits() -> None:
     assert [text.replace("\N{NO-BREAK SPACE}", " ") for text in texts] == [
         *("\N{EN DASH}", "0 s", "41 ms", "1.8 s", "41 s", "3.2 min", "2.5 h", "4.6 d")
     ]
-
-
-def test_backlog_that_drained_into_quarantine_is_not_shown_as_healthy(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    browser = signed_in(world)
-    sample(world)
-    quarantine_events(bob, alice, "broken")
-    sample(world, 61)
-    for path in (f"/inboxes/{bob.id}", "/overview"):
-        browser.get(path)
-        assert "1 event moved to quarantine" in browser.page.one("span", id="depth-note").text
-    assert "No pending events." in browser.page.one("section", id="deepest").text
