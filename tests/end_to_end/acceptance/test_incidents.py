@@ -241,7 +241,7 @@ def test_handler_that_always_raises(site: Site, drill: Drill) -> None:
     drill.expect("It failed with KeyError", "Fix the cause, and then redrive")
     worker.stop()
     drill.start_worker()
-    site.command.text("quarantine", "redrive", "--agent", drill.id)
+    site.command.text("quarantine", "redrive", "--recipient", drill.id)
     drill.expect_recovery()
 
 
