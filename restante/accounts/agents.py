@@ -206,7 +206,7 @@ def pause_agent(
     A paused agent's claims return no events. It still receives events and can settle those that it
     has claimed. Resuming notifies its subscribers if events are claimable.
     """
-    admin.require(Permission.AGENTS_WRITE)
+    admin.require(Permission.INBOXES_PAUSE)
     agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
     if agent.paused is paused:
         return agent
@@ -235,7 +235,7 @@ def pause_agents(
     Raises:
         NotFound: The tenant lacks one of the agents.
     """
-    admin.require(Permission.AGENTS_WRITE)
+    admin.require(Permission.INBOXES_PAUSE)
     # Lock order: all agents in ascending order, then the audit chain.
     agents = [
         get_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id, locked=True)

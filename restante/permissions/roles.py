@@ -26,6 +26,7 @@ class Permission(StrEnum):
     EVENTS_REDRIVE = "events.redrive"
     EVENTS_DISCARD = "events.discard"
     EVENTS_CANCEL = "events.cancel"
+    INBOXES_PAUSE = "inboxes.pause"
     EVENTS_SEND = "events.send"
     SCHEDULES_READ = "schedules.read"
     SCHEDULES_MANAGE = "schedules.manage"
@@ -112,6 +113,9 @@ RULES: Mapping[Permission, PermissionRule] = {
     Permission.EVENTS_CANCEL: PermissionRule(
         "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
     ),
+    Permission.INBOXES_PAUSE: PermissionRule(
+        "pause and resume inboxes", _TENANT_ROLES, scope=TenantScope.AGENTS_WRITE
+    ),
     Permission.EVENTS_SEND: PermissionRule("send test events from the console", _ADMIN),
     Permission.SCHEDULES_READ: PermissionRule("view schedules", _TENANT_ROLES),
     Permission.SCHEDULES_MANAGE: PermissionRule("create, change and delete schedules", _ADMIN),
@@ -143,7 +147,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         "view the scopes granted to agents", _TENANT_ROLES, scope=TenantScope.GRANTS_READ
     ),
     Permission.AGENTS_WRITE: PermissionRule(
-        "create, update, pause, disable and remove agents and services, and manage projects",
+        "create, update, disable and remove agents and services, and manage projects",
         _ADMIN,
         scope=TenantScope.AGENTS_WRITE,
     ),
@@ -160,7 +164,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         scope=TenantScope.GRANTS_WRITE,
     ),
     Permission.GRANTS_REVOKE: PermissionRule(
-        "revoke scopes from agents", _ADMIN, scope=TenantScope.GRANTS_WRITE
+        "revoke scopes from agents and services", _ADMIN, scope=TenantScope.GRANTS_WRITE
     ),
     Permission.CREDENTIALS_WRITE: PermissionRule(
         "create credentials", _ADMIN, requires_sudo=True, scope=TenantScope.AGENTS_WRITE

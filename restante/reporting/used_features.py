@@ -6,7 +6,7 @@ from sqlalchemy import bindparam, exists, select
 from sqlalchemy.orm import Session
 
 from restante.models.accounts import Client, PrincipalKind
-from restante.models.coordination import Assignment, MemoryEntry, Room
+from restante.models.coordination import Assignment, Room
 
 _TENANT = bindparam("tenant", type_=Client.tenant_id.type)
 _USED = select(
@@ -22,8 +22,3 @@ def list_unused_features(session: Session, tenant_id: bytes) -> set[str]:
     """Return those of `assignments`, `rooms` and `services` of which the tenant has none."""
     row = session.execute(_USED, {"tenant": tenant_id}).mappings().one()
     return {name for name, is_used in row.items() if not is_used}
-
-
-def has_memory(session: Session, agent_id: bytes) -> bool:
-    """Return whether the agent's memory has a key, including a recently deleted one."""
-    return bool(session.scalar(select(exists().where(MemoryEntry.agent_id == agent_id))))

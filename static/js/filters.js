@@ -3,7 +3,7 @@
 (() => {
   const inBar = (event, selector) => event.target.closest?.("[data-filters]") && event.target.matches(selector);
   const closeChips = (except) =>
-    document.querySelectorAll(":is(.filter, .tabs) details[open]").forEach((chip) => {
+    document.querySelectorAll(".filter details[open]").forEach((chip) => {
       if (!chip.contains(except)) chip.open = false;
     });
 

@@ -33,7 +33,6 @@ from restante.permissions.roles import Permission
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
-from restante.reporting.used_features import has_memory
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
@@ -49,46 +48,48 @@ REMOVAL_COUNT_CAP = 50
 
 
 @dataclass(frozen=True, slots=True)
-class Tab:
-    """A tab on an agent's page, shown to members who have the permission."""
+class AgentPage:
+    """A page under one of an agent's tabs."""
 
     name: str
     title: str
     endpoint: str
-    permission: Permission
 
 
-TABS = (
-    Tab("inbox", "Inbox", "console.inboxes.show", Permission.EVENTS_READ),
-    Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
-    Tab("connect", "Connect", "console.connect.show", Permission.AGENTS_READ),
-    Tab("metrics", "Metrics", "console.agent.metrics", Permission.EVENTS_READ),
-    Tab("grants", "Scopes", "console.scopes.show", Permission.AGENTS_READ),
-    Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
-    Tab("callbacks", "Webhook callbacks", "console.agent.callbacks", Permission.CALLBACKS_READ),
-    Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
-    Tab("history", "Audit log", "console.agent.history", Permission.AUDIT_READ),
-    Tab("a2a", "A2A", "console.agent.a2a", Permission.AGENTS_READ),
-    Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
-    Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
-)
+TABS = {
+    "Inbox": (
+        AgentPage("inbox", "Events", "console.inboxes.show"),
+        AgentPage("in-flight", "In progress", "console.agent.in_flight"),
+        AgentPage("memory", "Memory", "console.agent.memory"),
+    ),
+    "Activity": (
+        AgentPage("metrics", "Metrics", "console.agent.metrics"),
+        AgentPage("streams", "Open streams", "console.agent.streams"),
+        AgentPage("history", "Audit log", "console.agent.history"),
+    ),
+    "Connect": (
+        AgentPage("connect", "Clients", "console.connect.show"),
+        AgentPage("callbacks", "Webhook callbacks", "console.agent.callbacks"),
+        AgentPage("a2a", "A2A", "console.agent.a2a"),
+    ),
+    "Scopes": (AgentPage("grants", "Scopes", "console.scopes.show"),),
+    "Credentials": (AgentPage("credentials", "Credentials", "console.credentials.index"),),
+    "Settings": (AgentPage("settings", "Settings", "console.agent_settings.show"),),
+}
+"""A tab opens its first page. Every member of the tenant may view all of them."""
+_TAB_OF_PAGE = {page.name: title for title, pages in TABS.items() for page in pages}
 
 
 def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **context: Any) -> Response:
-    """Render `agent_<tab>.html` with the agent's header and tabs. Unused tabs go under "More"."""
+    """Render `agent_<tab>.html` with the agent's header and tabs."""
     is_removed = inbox.agent.status is ClientStatus.REMOVED
-    usage = {
-        "a2a": inbox.agent.a2a,
-        "memory": has_memory(session, inbox.agent.id),
-        "streams": inbox.streams > 0,
-    }
     return render_form(
         f"console/inboxes/agent_{tab.replace('-', '_')}.html",
         section="inboxes",
         inbox=inbox,
         tab=tab,
-        unused_tabs=[name for name, is_used in usage.items() if not is_used and name != tab],
-        tabs=[item for item in TABS if current_user.can(item.permission)],
+        tabs=TABS,
+        current_tab=_TAB_OF_PAGE[tab],
         count_cap=INBOX_COUNT_CAP,
         may_erase=current_user.can(Permission.DATA_ERASE) and is_removed,
         may_change=current_user.can(Permission.AGENTS_WRITE) and not is_removed,

@@ -128,14 +128,14 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/pause")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.INBOXES_PAUSE)
 def pause(session: Session, agent_id: str) -> Response:
     """Pause the agent. Its claims return nothing, but its inbox still receives events."""
     return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id))
 
 
 @blueprint.post("/inboxes/<agent_id>/resume")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.INBOXES_PAUSE)
 def resume(session: Session, agent_id: str) -> Response:
     """Resume a paused agent."""
     return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id, paused=False))
@@ -257,14 +257,14 @@ def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
 
 
 @blueprint.post("/inboxes/pause")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.INBOXES_PAUSE)
 def pause_selected(session: Session) -> Response:
     """Pause the selected agents."""
     return _set_paused(session, paused=True)
 
 
 @blueprint.post("/inboxes/resume")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.INBOXES_PAUSE)
 def resume_selected(session: Session) -> Response:
     """Resume the selected agents."""
     return _set_paused(session, paused=False)
