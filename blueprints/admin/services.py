@@ -14,7 +14,7 @@ from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
 from restante.accounts.clients import read_client
-from restante.accounts.grants import get_grants
+from restante.accounts.grants import get_grants, read_grants, replace_grants
 from restante.accounts.services import add_service
 from restante.errors import LimitReached
 from restante.models.accounts import ClientStatus, PrincipalKind
@@ -31,7 +31,7 @@ class CreateServiceRequest(RequestModel):
         description="A name that is unique among agents and services, including removed ones."
     )
     scopes: Annotated[Grants, Field(min_length=1)] = Field(
-        description="The scopes that the service may request. They cannot be changed later."
+        description="The scopes that the service may request."
     )
 
 
@@ -126,6 +126,58 @@ def get_service(session: Session, call: ApiRequest, service_id: str) -> ServiceD
     service = read_client(session, call.admin, PrincipalKind.SERVICE, service_id)
     scopes = sorted(map(str, get_grants(session, service.id)))
     return ServiceDetail.of(service, scopes=scopes)
+
+
+class ReplaceServiceGrantsRequest(RequestModel):
+    """The complete list of grants that replaces the service's current grants."""
+
+    grants: Grants = Field(description="`agent:<project>:publish` scopes and `tenant:` scopes.")
+
+
+class ServiceGrants(responses.ResponseModel):
+    """The service's grants, sorted and without duplicates."""
+
+    service_id: str
+    grants: list[str]
+
+
+_GRANTS_EXAMPLE: dict[str, Any] = {
+    "service_id": schemas.SERVICE_ID,
+    "grants": ["agent:main:publish"],
+}
+
+
+@router.get(
+    "/services/<service_id>/grants",
+    access=any_permission(Permission.GRANTS_READ, Permission.AGENTS_READ),
+    summary="Get a service's grants",
+    description="Returns the scopes that the service may request.",
+    response_examples={"basic": _GRANTS_EXAMPLE},
+)
+def get_service_grants(session: Session, call: ApiRequest, service_id: str) -> ServiceGrants:
+    """Return a service's grants."""
+    grants = read_grants(session, call.admin, service_id, kind=PrincipalKind.SERVICE)
+    return ServiceGrants(service_id=service_id, grants=grants)
+
+
+@router.put(
+    "/services/<service_id>/grants",
+    access=any_permission(Permission.GRANTS_WRITE),
+    summary="Replace a service's grants",
+    description="Replaces all of a service's grants. You also need the `tenant:agents:write` "
+    "scope, and you can add only scopes that your own token has. The change applies to existing "
+    "tokens, except that a token with fixed scopes gains none.",
+    examples={"one project": {"grants": ["agent:main:publish"]}},
+    response_examples={"replaced": _GRANTS_EXAMPLE},
+)
+def replace_service_grants(
+    session: Session, call: ApiRequest, service_id: str, body: ReplaceServiceGrantsRequest
+) -> ServiceGrants:
+    """Replace all of a service's grants."""
+    grants = replace_grants(
+        session, call.admin, service_id, body.grants, kind=PrincipalKind.SERVICE
+    )
+    return ServiceGrants(service_id=service_id, grants=grants)
 
 
 def _status_endpoint(rule: str, summary: str, description: str, status: str) -> Endpoint:

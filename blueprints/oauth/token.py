@@ -178,8 +178,6 @@ def _choose_scopes(client: AuthenticatedClient, requested: str) -> list[Scope]:
     try:
         return token_scopes.scopes_for_token(requested, grants=grants, slugs=slugs)
     except token_scopes.InvalidScope as error:
-        if client.kind is not PrincipalKind.AGENT:
-            raise
         advice = token_scopes.explain_missing_grant(load_account(), requested, grants)
         raise token_scopes.InvalidScope(advice or error.detail) from None
 

@@ -1,6 +1,6 @@
 """Validate, read and change grants: the scopes that an agent or a service may request.
 
-Changes are atomic and lock the agent, so concurrent changes are applied one after the other and
+Changes are atomic and lock the client, so concurrent changes are applied one after the other and
 never mixed.
 """
 
@@ -19,7 +19,7 @@ from restante.accounts.default_project import find_default_project
 from restante.accounts.projects import load_projects
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action
-from restante.errors import ValidationFailed
+from restante.errors import InsufficientScope, ValidationFailed
 from restante.ids import Prefix, PublicIdProperty
 from restante.models.accounts import Client, ClientStatus, GrantedScope, PrincipalKind
 from restante.notifications.notify import NEW_GRANTS, notify
@@ -84,6 +84,40 @@ def check_grants(
     return list(scopes)
 
 
+def allows(grant: Scope, scope: Scope) -> bool:
+    """Return whether a grant allows all that a scope does. Tenant-wide publishing covers every project."""
+    publishes = isinstance(scope, ProjectScope) and scope.action is ScopeAction.PUBLISH
+    return covers(grant, scope) or (publishes and grant is TenantScope.EVENTS_PUBLISH)
+
+
+def require_can_grant_to_service(
+    admin: AdminCaller, scopes: Collection[Scope], *, texts: Sequence[str], pointer: str
+) -> None:
+    """Require the authority to give `scopes` to a new or an existing service.
+
+    A service can pass on only the scopes in its own token, so it cannot escalate its privileges.
+    That excludes `*`, which no token contains.
+
+    Args:
+        texts: The request's list, which contains the scopes.
+        pointer: The JSON Pointer of that list, for errors.
+    """
+    admin.require_can_grant(scopes)
+    if admin.role is not None:
+        return
+    for index, scope in enumerate(map(parse_scope, texts)):
+        if scope not in scopes or not isinstance(scope, ProjectScope):
+            continue
+        if scope.project == ALL_PROJECTS:
+            raise ValidationFailed.at(
+                f"{pointer}/{index}",
+                "must not use *, because a service can grant only the scopes in its own token. "
+                "List each project, or ask a tenant admin to grant the scope",
+            )
+        if not any(allows(own, scope) for own in admin.scopes):
+            raise InsufficientScope(str(scope))
+
+
 def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -> None:
     """Grant scopes to a principal, which must not have any of them yet."""
     rows = [{"principal_id": principal_id, "scope": str(scope)} for scope in scopes]
@@ -123,16 +157,21 @@ def list_publishable_projects(session: Session, client: Principal) -> list[str]:
     return [
         slug
         for slug in sorted(client.projects)
-        if TenantScope.EVENTS_PUBLISH in grants
-        or any(covers(grant, ProjectScope(slug, ScopeAction.PUBLISH)) for grant in grants)
+        if any(allows(grant, ProjectScope(slug, ScopeAction.PUBLISH)) for grant in grants)
     ]
 
 
-def read_grants(session: Session, admin: AdminCaller, public_id: str) -> list[str]:
-    """Return an agent's grants as sorted strings, or raise NotFound."""
+def read_grants(
+    session: Session,
+    admin: AdminCaller,
+    public_id: str,
+    *,
+    kind: PrincipalKind = PrincipalKind.AGENT,
+) -> list[str]:
+    """Return a client's grants as sorted strings, or raise NotFound."""
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
-    agent = get_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
-    return sorted(map(str, get_grants(session, agent.id)))
+    client = get_client(session, admin.tenant_id, kind, public_id)
+    return sorted(map(str, get_grants(session, client.id)))
 
 
 def replace_grants(
@@ -141,36 +180,40 @@ def replace_grants(
     public_id: str,
     grants: Sequence[str],
     *,
+    kind: PrincipalKind = PrincipalKind.AGENT,
     reason: str | None = None,
 ) -> list[str]:
-    """Replace all of an agent's grants, and return the new ones sorted and without duplicates.
+    """Replace all of a client's grants, and return the new ones sorted and without duplicates.
 
     A withdrawn scope stops working on every node at once, even in tokens that are already
-    issued. An added scope appears in all tokens and logins that follow the grants. A service's
-    scopes cannot be changed, so a service that assigns grants cannot escalate its own privileges.
+    issued. An added scope appears in all tokens and logins that follow the grants.
 
     Args:
         reason: An explanation for the audit log.
 
     Raises:
-        NotFound: The agent does not exist or is removed.
+        NotFound: The client does not exist or is removed.
         ValidationFailed: A scope cannot be granted.
+        InsufficientScope: A service adds a scope that it lacks to itself or to another service.
     """
     admin.require(Permission.GRANTS_REVOKE)
-    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    client = lock_live_client(session, admin.tenant_id, kind, public_id)
     slugs = load_projects(session, admin.tenant_id)
-    wanted = set(check_grants(grants, PrincipalKind.AGENT, slugs=slugs, pointer="/grants"))
-    current = get_grants(session, agent.id)
+    wanted = set(check_grants(grants, kind, slugs=slugs, pointer="/grants"))
+    current = get_grants(session, client.id)
     given, withdrawn = wanted - current, current - wanted
-    if given:
+    if kind is PrincipalKind.SERVICE:
+        admin.require(Permission.AGENTS_WRITE)  # As for creating or disabling the service.
+        require_can_grant_to_service(admin, given, texts=grants, pointer="/grants")
+    elif given:
         admin.require(Permission.GRANTS_WRITE)
-        notify(session, agent.id, NEW_GRANTS)
+        notify(session, client.id, NEW_GRANTS)
     if withdrawn:
-        own = delete(GrantedScope).where(GrantedScope.principal_id == agent.id)
+        own = delete(GrantedScope).where(GrantedScope.principal_id == client.id)
         session.execute(own.where(GrantedScope.scope.in_([str(scope) for scope in withdrawn])))
-    add_grants(session, agent.id, given)
-    if agent.default_project is None:
-        agent.default_project = find_default_project(session, admin.tenant_id, wanted)
+    add_grants(session, client.id, given)
+    if client.default_project is None:
+        client.default_project = find_default_project(session, admin.tenant_id, wanted)
         session.flush()
     reasons = [
         *_format_audit_reasons("removed: ", withdrawn),
@@ -181,7 +224,7 @@ def replace_grants(
     if 0 < len(combined := "; ".join(reasons)) <= AUDIT_REASON_CHARACTERS:
         reasons = [combined]
     for text in reasons:
-        admin.record(session, Action.GRANT_ASSIGN, agent.public_id, reason=text)
+        admin.record(session, Action.GRANT_ASSIGN, client.public_id, reason=text)
     return sorted(map(str, wanted))
 
 
@@ -209,13 +252,16 @@ def change_grants(
     *,
     added: Iterable[Scope] = (),
     removed: Iterable[Scope] = (),
+    kind: PrincipalKind = PrincipalKind.AGENT,
     reason: str | None = None,
 ) -> list[str]:
-    """Add and remove some of an agent's grants, and keep the others. See `replace_grants`."""
+    """Add and remove some of a client's grants, and keep the others. See `replace_grants`."""
     admin.require(Permission.GRANTS_REVOKE)
-    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
-    wanted = get_grants(session, agent.id).difference(removed).union(added)
-    return replace_grants(session, admin, public_id, sorted(map(str, wanted)), reason=reason)
+    client = lock_live_client(session, admin.tenant_id, kind, public_id)
+    wanted = get_grants(session, client.id).difference(removed).union(added)
+    return replace_grants(
+        session, admin, public_id, sorted(map(str, wanted)), kind=kind, reason=reason
+    )
 
 
 def set_default_project(session: Session, admin: AdminCaller, public_id: str, slug: str) -> Client:

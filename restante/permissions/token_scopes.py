@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from restante.errors import RestanteError
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.auth import GRANTED
 from restante.permissions.scopes import (
     DEFAULT_PROJECT,
@@ -20,7 +20,7 @@ from restante.permissions.scopes import (
 MAX_SCOPES = 50
 _NO_GRANTS = (
     "This client has no scope in any project. Ask an administrator to grant scopes with "
-    "`restante agent grant`, or under Scopes in the console."
+    "`restante agent grant` or `restante service grant`, or under Scopes in the console."
 )
 
 
@@ -58,10 +58,10 @@ def replace_default_project(requested: str, slug: str | None) -> str:
     return requested.replace(f":{DEFAULT_PROJECT}:", f":{slug}:")
 
 
-def explain_missing_grant(agent: Client, requested: str, grants: Collection[Scope]) -> str | None:
-    """Return how an agent gets a requested scope that it lacks, or None.
+def explain_missing_grant(client: Client, requested: str, grants: Collection[Scope]) -> str | None:
+    """Return how a client gets a requested scope that it lacks, or None.
 
-    This covers only projects that the agent knows, so that it reveals no others.
+    This covers only projects that the client knows, so that it reveals no others.
     """
     known = {grant.project for grant in grants if isinstance(grant, ProjectScope)} - {"*"}
     for scope in map(parse_scope, requested.split()):
@@ -69,11 +69,11 @@ def explain_missing_grant(agent: Client, requested: str, grants: Collection[Scop
             continue
         advice = (
             f"The scope {scope} is not granted to this client. Ask an administrator to run "
-            f"`restante agent grant {agent.public_id} {scope}`."
+            f"`restante {client.kind} grant {client.public_id} {scope}`."
         )
         if scope.project in known:
             return advice
-        if scope.project == agent.default_project:
+        if scope.project == client.default_project and client.kind is PrincipalKind.AGENT:
             return (
                 f"{advice} If the agent has moved to another project, change its default instead, "
                 "with `restante agent update --default-project`."

@@ -1,4 +1,4 @@
-"""Explain what a change of an agent's grants means for its credentials and its events."""
+"""Explain what a change of a client's grants means for its credentials and its events."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from restante.reporting.stats.depths import EMPTY, measure_depths
 def describe_effects(
     session: Session,
     tenant_id: bytes,
-    agent_id: bytes,
+    client_id: bytes,
     *,
     before: Collection[Scope],
     after: Collection[Scope],
@@ -25,7 +25,7 @@ def describe_effects(
     projects = load_projects(session, tenant_id)
     old, new = (expand_grants(grants, projects).keys() for grants in (before, after))
     lost, lines = old - new, []
-    for inbox in measure_depths(session, b"", only=[agent_id])[0]:
+    for inbox in measure_depths(session, b"", only=[client_id])[0]:
         for slug, project in sorted(projects.items()):
             depth = inbox.projects.get(project.id, EMPTY)
             count = depth.backlog + depth.scheduled
@@ -33,12 +33,12 @@ def describe_effects(
                 events = "1 event" if count == 1 else f"{count:,} events"
                 lines.append(f"{events} in {slug} can no longer be claimed.")
     if gained := new - old:
-        lines += _describe_gains(session, agent_id, gained)
+        lines += _describe_gains(session, client_id, gained)
     return list(dict.fromkeys(lines))
 
 
-def _describe_gains(session: Session, agent_id: bytes, gained: set[Scope]) -> Iterator[str]:
-    for credential in session.scalars(select_usable_credentials(session, agent_id)).all():
+def _describe_gains(session: Session, client_id: bytes, gained: set[Scope]) -> Iterator[str]:
+    for credential in session.scalars(select_usable_credentials(session, client_id)).all():
         label, approved = credential.label, parse_scopes((credential.scopes or "").split())
         if not credential.has_fixed_scopes:
             yield f"{label} gains the added scopes at once."

@@ -11,13 +11,13 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import find_client
-from restante.accounts.grants import check_grants, get_grants, replace_grants
+from restante.accounts.grants import allows, check_grants, get_grants, replace_grants
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import revoke_old_secrets, rotate_secret
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
-from restante.permissions.scopes import Scope, covers
+from restante.permissions.scopes import Scope
 from restante.reporting.grant_effects import describe_effects
 from restante_server.cli import base
 from restante_server.cli.accounts import format_credentials
@@ -26,56 +26,63 @@ from restante_server.cli.transactions import run_as_admin
 
 T = TypeVar("T")
 
-scopes_argument = click.argument("scopes", metavar="SCOPE...", nargs=-1, required=True)
 
+def build_scope_commands(kind: PrincipalKind) -> list[click.Command]:
+    """Return the commands that change the scopes of an agent or a service."""
+    if kind is PrincipalKind.AGENT:
+        noun, example, others = "an agent", "packer agent:shop:claim", ""
+    else:
+        noun, example = "a service", "checkout agent:shop:publish"
+        others = ", or a tenant scope such as tenant:events:read"
+    options = base.combine_options(
+        base.tenant_option,
+        click.argument("reference", metavar=kind.upper()),
+        click.argument("scopes", metavar="SCOPE...", nargs=-1, required=True),
+        base.reason_option(),
+    )
 
-@base.command(
-    examples=["restante agent grant --tenant acme packer\nagent:shop:read agent:shop:claim"]
-)
-@base.tenant_option
-@click.argument("agent")
-@scopes_argument
-@base.reason_option()
-def grant(tenant: str, agent: str, scopes: tuple[str, ...], *, reason: str | None) -> None:
-    """Add scopes to an agent.
+    @base.command(
+        help=f"Add scopes to {noun}.\n\n{kind.upper()} is a name or an ID. A SCOPE is "
+        f"agent:PROJECT:ACTION, with * for all projects{others}. The {kind} keeps its other scopes. "
+        "The output says when each of its credentials gets the new ones.",
+        examples=[f"restante {kind} grant --tenant acme {example}"],
+    )
+    @options
+    def grant(tenant: str, reference: str, scopes: Sequence[str], *, reason: str | None) -> None:
+        _change_grants(tenant, kind, reference, scopes, set.union, reason=reason)
 
-    AGENT is a name or an ID. A SCOPE is agent:PROJECT:ACTION, with * for all projects. The agent
-    keeps its other scopes. The output says when each of its credentials gets the new ones.
-    """
-    _change_grants(tenant, agent, scopes, set.union, reason=reason)
+    @base.command(
+        help=f"Take scopes away from {noun}.\n\n{kind.upper()} is a name or an ID. The scopes stop "
+        f"working at once, even in tokens that were already issued. A scope that the {kind} does "
+        "not have is skipped.",
+        examples=[f"restante {kind} revoke --tenant acme {example}"],
+    )
+    @options
+    def revoke(tenant: str, reference: str, scopes: Sequence[str], *, reason: str | None) -> None:
+        _change_grants(tenant, kind, reference, scopes, _withdraw, reason=reason)
 
-
-@base.command(examples=["restante agent revoke --tenant acme packer agent:shop:claim"])
-@base.tenant_option
-@click.argument("agent")
-@scopes_argument
-@base.reason_option()
-def revoke(tenant: str, agent: str, scopes: tuple[str, ...], *, reason: str | None) -> None:
-    """Take scopes away from an agent.
-
-    AGENT is a name or an ID. The scopes stop working at once, even in tokens that were already
-    issued. A scope that the agent does not have is skipped.
-    """
-    _change_grants(tenant, agent, scopes, _withdraw, reason=reason)
+    return [grant, revoke]
 
 
 def _withdraw(current: set[Scope], named: Sequence[Scope]) -> set[Scope]:
     """Return the remaining grants. Raise ValidationFailed if one of them covers a named scope."""
     remaining = current.difference(named)
     for scope in named:
-        if wider := next((kept for kept in remaining if covers(kept, scope)), None):
+        if wider := next((kept for kept in remaining if allows(kept, scope)), None):
             raise ValidationFailed(
                 f"Nothing was revoked, because {wider} would still allow {scope}. Revoke {wider} "
-                "too, and grant the projects that the agent keeps."
+                "too, and grant the projects that should remain."
             )
     return remaining
 
 
-def _check_scopes(session: Session, admin: AdminCaller, scopes: Sequence[str]) -> list[Scope]:
+def _check_scopes(
+    session: Session, admin: AdminCaller, kind: PrincipalKind, scopes: Sequence[str]
+) -> list[Scope]:
     """Parse the scopes that the user typed. Raise ValidationFailed with a complete sentence."""
     slugs = load_projects(session, admin.tenant_id)
     try:
-        return check_grants(scopes, PrincipalKind.AGENT, slugs=slugs, pointer="/scopes")
+        return check_grants(scopes, kind, slugs=slugs, pointer="/scopes")
     except ValidationFailed as error:
         problem = error.members["errors"][0]
         subject = "the list " if problem["pointer"] == "/scopes" else ""
@@ -86,20 +93,21 @@ def _check_scopes(session: Session, admin: AdminCaller, scopes: Sequence[str]) -
 
 def _change_grants(
     tenant: str,
-    agent: str,
+    kind: PrincipalKind,
+    reference: str,
     scopes: Sequence[str],
     combine: Callable[[set[Scope], Sequence[Scope]], set[Scope]],
     *,
     reason: str | None,
 ) -> None:
     def work(session: Session, admin: AdminCaller) -> tuple[Client, set[str], list[str], list[str]]:
-        client = _lock_client(session, admin, PrincipalKind.AGENT, agent)
-        named = _check_scopes(session, admin, scopes)
+        client = _lock_client(session, admin, kind, reference)
+        named = _check_scopes(session, admin, kind, scopes)
         before = set(get_grants(session, client.id))
         wanted = combine(before, named)
         effects = describe_effects(session, admin.tenant_id, client.id, before=before, after=wanted)
         texts = [str(scope) for scope in wanted]
-        after = replace_grants(session, admin, client.public_id, texts, reason=reason)
+        after = replace_grants(session, admin, client.public_id, texts, kind=kind, reason=reason)
         return client, set(map(str, before)), after, effects
 
     client, before, grants, effects = run_as_admin(tenant, work)
@@ -107,8 +115,8 @@ def _change_grants(
     lines = [
         f"{label.capitalize()}: {' '.join(texts)}" for label, texts in changes.items() if texts
     ]
-    summary = f"Scopes of agent {client.name}: {' '.join(grants) or 'none'}"
-    data = {"agent_id": client.public_id, "grants": grants, **changes, "changed": bool(lines)}
+    summary = f"Scopes of {kind} {client.name}: {' '.join(grants) or 'none'}"
+    data = {f"{kind}_id": client.public_id, "grants": grants, **changes, "changed": bool(lines)}
     print_result(data, *(lines or ["Nothing changed."]), *effects, summary)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante.models.accounts import PrincipalKind
 from restante_server.cli import accounts, tenants
-from restante_server.cli.access import build_access_commands, grant, revoke
+from restante_server.cli.access import build_access_commands, build_scope_commands
 from restante_server.cli.base import Group
 from restante_server.cli.erasure import erase_agent
 
@@ -25,8 +25,7 @@ agent = Group(
         accounts.show_agent,
         accounts.update_agent,
         accounts.agent_create,
-        grant,
-        revoke,
+        *build_scope_commands(PrincipalKind.AGENT),
         erase_agent,
         *build_access_commands(PrincipalKind.AGENT),
     ],
@@ -37,6 +36,7 @@ service = Group(
     [
         accounts.list_services,
         accounts.service_create,
+        *build_scope_commands(PrincipalKind.SERVICE),
         *build_access_commands(PrincipalKind.SERVICE),
     ],
     help="Manage services: clients without an inbox, such as senders.",

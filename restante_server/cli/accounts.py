@@ -71,8 +71,9 @@ GRANT_HELP = (
 )
 SCOPE_HELP = (
     "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
-    f"any of {', '.join(TenantScope)}. Repeat the option for more scopes. You cannot change the "
-    "scopes later. Default: publish in the tenant's project, if it has only one."
+    f"any of {', '.join(TenantScope)}. Repeat the option for more scopes. You can change the "
+    "scopes later with `restante service grant` and `restante service revoke`. Default: "
+    "publish in the tenant's project, if it has only one."
 )
 
 

@@ -1,4 +1,4 @@
-"""Agents' scopes: the list, one agent's editor, the preview of changes, and their history."""
+"""Scopes: the list of agents, an agent's editor, and the preview and history of any client's changes."""
 
 from __future__ import annotations
 
@@ -11,15 +11,17 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.access.scope_editor import load_editor
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
-from blueprints.console.common.lookups import load_live_agent, load_names, load_slugs
+from blueprints.console.common.lookups import load_live_client, load_names, load_slugs
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries
 from restante.errors import ValidationFailed
-from restante.models.accounts import Client, ClientStatus
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes
@@ -28,8 +30,6 @@ from restante.reporting.grant_effects import describe_effects
 blueprint = Blueprint("scopes", __name__)
 
 AGENTS_PER_PAGE = 15
-MAX_PROJECT_ROWS = 40
-"""The number of projects without a grant on one page of the editor."""
 ENTRIES_PER_PAGE = 50
 MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
@@ -91,21 +91,8 @@ def history(session: Session) -> str:
 def show(session: Session, agent_id: str) -> Response:
     """Show the editor of an agent's scopes, starting with the projects in which it has any."""
     inbox = load_inbox(session, agent_id)
-    granted = grants.group_by_project(grants.get_grants(session, inbox.agent.id))
-    start = request.args.get("from", "")
-    slugs = (grants.ALL_PROJECTS, *load_slugs(session))
-    others = [slug for slug in slugs if slug >= start and slug not in granted]
-    return render_agent_page(
-        session,
-        inbox,
-        "grants",
-        granted=granted,
-        other_slugs=others[:MAX_PROJECT_ROWS],
-        next_slug=next(iter(others[MAX_PROJECT_ROWS:]), None),
-        actions=list(ScopeAction),
-        may_edit=current_user.can(Permission.GRANTS_WRITE)
-        and inbox.agent.status is not ClientStatus.REMOVED,
-    )
+    editor = load_editor(session, PrincipalKind.AGENT, grants.get_grants(session, inbox.agent.id))
+    return render_agent_page(session, inbox, "grants", editor=editor)
 
 
 @blueprint.post("/scopes/preview")
@@ -128,31 +115,44 @@ def preview(session: Session) -> Response:
 )
 def apply(session: Session) -> Response:
     """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""
-    agent, added, removed = _read_changes(session)
+    client, added, removed = _read_changes(session)
     if message := check_reason(grants.MAX_REASON_LENGTH):
         return _render_preview(session, FormError(f"{message} Nothing was changed."))
     admin, reason = current_user.admin, read_reason()
     try:
         grants.change_grants(
-            session, admin, agent.public_id, added=added, removed=removed, reason=reason
+            session,
+            admin,
+            client.public_id,
+            kind=client.kind,
+            added=added,
+            removed=removed,
+            reason=reason,
         )
     except ValidationFailed as exc:
         detail = exc.members["errors"][0]["detail"].rstrip(".")
         return _render_preview(session, FormError(f"Scopes: {detail}. Nothing was changed."))
-    history_url = url_for(".history", agent=agent.public_id)
+    history_url = url_for(".history", agent=client.public_id)
     flash(Markup('Changes applied. <a href="{}">View history</a>').format(history_url))
-    return redirect(url_for(".show", agent_id=agent.public_id), 303)
+    return redirect(_build_editor_url(client), 303)
+
+
+def _build_editor_url(client: Client) -> str:
+    if client.kind is PrincipalKind.SERVICE:
+        return url_for("console.services.show", service_id=client.public_id)
+    return url_for(".show", agent_id=client.public_id)
 
 
 def _render_preview(session: Session, error: FormError | None = None) -> Response:
-    agent, added, removed = _read_changes(session)
-    tenant_id, before = current_user.admin.tenant_id, grants.get_grants(session, agent.id)
+    client, added, removed = _read_changes(session)
+    tenant_id, before = current_user.admin.tenant_id, grants.get_grants(session, client.id)
     after = before - removed | added
     return render_form(
         "console/access/scope_preview.html",
         error=error,
-        agent=agent,
-        effects=describe_effects(session, tenant_id, agent.id, before=before, after=after),
+        client=client,
+        editor_url=_build_editor_url(client),
+        effects=describe_effects(session, tenant_id, client.id, before=before, after=after),
         added=sorted(map(str, added)),
         removed=sorted(map(str, removed)),
         reason=request.form.get("why", "")[:MAX_ECHOED_LENGTH],
@@ -161,14 +161,16 @@ def _render_preview(session: Session, error: FormError | None = None) -> Respons
 
 
 def _read_changes(session: Session) -> tuple[Client, frozenset[Scope], frozenset[Scope]]:
-    """Return the form's agent, the scopes to add and the scopes to remove. Raises NotFound.
+    """Return the form's client, the scopes to add and the scopes to remove. Raises NotFound.
 
     Only what the member edited counts, so a change that someone else made meanwhile is kept.
     """
-    agent = load_live_agent(session, request.form.get("agent", ""))
-    current = grants.get_grants(session, agent.id)
+    client_id = request.form.get("client", "")
+    kind = PrincipalKind.SERVICE if decode_id(Prefix.SERVICE, client_id) else PrincipalKind.AGENT
+    client = load_live_client(session, kind, client_id)
+    current = grants.get_grants(session, client.id)
     selected, displayed = (parse_scopes(request.form.getlist(name)) for name in ("grant", "had"))
-    return agent, selected - displayed - current, (displayed - selected) & current
+    return client, selected - displayed - current, (displayed - selected) & current
 
 
 @dataclass(slots=True)

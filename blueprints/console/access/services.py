@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.access.scope_editor import load_editor
 from blueprints.console.common import current_user, new_secrets, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
 from blueprints.console.onboarding.snippets import format_environment
 from restante.accounts.clients import list_clients, read_client
+from restante.accounts.default_project import find_only_project
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
 from restante.auth import credentials
@@ -20,7 +22,7 @@ from restante.errors import TooManyKeys, ValidationFailed
 from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
-from restante.permissions.scopes import TenantScope
+from restante.permissions.scopes import parse_scopes
 from restante.reporting.outboxes import dismiss_report, list_reports
 from restante_server.extensions import app_state
 
@@ -29,33 +31,6 @@ blueprint = Blueprint("services", __name__)
 PAGE_SIZE = 50
 MAX_CREDENTIALS = credentials.MAX_SECRETS + credentials.MAX_PUBLIC_KEYS
 SERVICE = PrincipalKind.SERVICE
-SCOPE_DESCRIPTIONS: Mapping[str, str] = {
-    TenantScope.EVENTS_PUBLISH: "Publish events to any agent in any project",
-    TenantScope.EVENTS_READ: "View the status of any event",
-    TenantScope.EVENTS_CANCEL: "Cancel events",
-    TenantScope.MEMORY_WRITE: "Write the memory of any agent",
-    TenantScope.DATA_ERASE: "Permanently erase events and the data of removed agents",
-    TenantScope.AGENTS_READ: "View agents, services, projects and credentials (without secrets)",
-    TenantScope.AGENTS_WRITE: "Create and update agents, services, projects and settings",
-    TenantScope.GRANTS_READ: "View agents' scopes",
-    TenantScope.GRANTS_WRITE: "Change agents' scopes",
-    TenantScope.CALLBACKS_READ: "View callbacks",
-    TenantScope.CALLBACKS_WRITE: "Approve, reject and suspend callbacks",
-    TenantScope.SOURCES_READ: "View sources",
-    TenantScope.SOURCES_WRITE: "Create, change and delete sources",
-    TenantScope.QUARANTINE_READ: "View quarantined events and their payloads",
-    TenantScope.QUARANTINE_WRITE: "Redrive, amend and discard quarantined events",
-    TenantScope.AUDIT_READ: "View the audit log",
-}
-"""The scopes that producers need come first."""
-SCOPE_GROUPS = {
-    "Events and memory": ("events", "memory", "data"),
-    "Agents and scopes": ("agents", "grants"),
-    "Webhooks": ("callbacks", "sources"),
-    "Quarantine and audit log": ("quarantine", "audit"),
-}
-PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
-"""These scopes allow changing other clients and their grants."""
 
 
 @blueprint.get("/services")
@@ -84,8 +59,9 @@ def index(session: Session) -> str:
 @blueprint.get("/services/new")
 @permission_required(Permission.GRANTS_WRITE)
 def new(session: Session) -> Response:
-    """Show the form for a new service."""
-    return _render_form()
+    """Show the form for a new service, which by default publishes in the tenant's only project."""
+    slug = find_only_project(session, current_user.admin.tenant_id)
+    return _render_form(session, [f"agent:{slug}:publish"] if slug else [])
 
 
 @blueprint.post("/services/new")
@@ -93,12 +69,11 @@ def new(session: Session) -> Response:
 @submit_once
 def create(session: Session) -> Response:
     """Create a service, and show its secret once."""
-    name, typed = request.form.get("name", "").strip(), request.form.get("more", "").split()
-    scopes = list(dict.fromkeys([*request.form.getlist("scope"), *typed]))
+    name, scopes = request.form.get("name", "").strip(), request.form.getlist("grant")
     try:
         service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
-        return _render_form(FormError(errors=field_errors(error)))
+        return _render_form(session, scopes, FormError(errors=field_errors(error)))
     url = url_for(".show", service_id=service.public_id, new="service")
     return new_secrets.redirect_with_secret(session, url, service.client_secret)
 
@@ -178,20 +153,14 @@ def _change_status(session: Session, service_id: str, status: ClientStatus) -> R
     return redirect(url_for(".show", service_id=changed.public_id), 303)
 
 
-def _render_form(error: FormError | None = None) -> Response:
-    form = request.form
-    groups = {
-        title: [item for item in SCOPE_DESCRIPTIONS.items() if item[0].split(":")[1] in parts]
-        for title, parts in SCOPE_GROUPS.items()
-    }
+def _render_form(
+    session: Session, scopes: Iterable[str], error: FormError | None = None
+) -> Response:
     return render_form(
         "console/access/service_new.html",
         error=error,
-        groups=groups,
-        privileged_scopes=PRIVILEGED_SCOPES,
-        name=form.get("name", "")[:190],
-        checked_scopes=form.getlist("scope"),
-        extra_scopes=form.get("more", "")[:4_000],
+        name=request.form.get("name", "")[:190],
+        editor=load_editor(session, SERVICE, parse_scopes(scopes)),
     )
 
 
@@ -204,10 +173,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
         "console/access/service.html",
         error=error,
         service=service,
-        scopes=[
-            (text, SCOPE_DESCRIPTIONS.get(text, ""))
-            for text in sorted(map(str, get_grants(session, service.id)))
-        ],
+        editor=load_editor(session, SERVICE, get_grants(session, service.id)),
         outboxes=list_reports(session, admin, service),
         credentials=page.items,
         can_add_secret=len(secrets) < credentials.MAX_SECRETS,

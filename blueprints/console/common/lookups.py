@@ -24,9 +24,9 @@ def load_slugs(session: Session) -> list[str]:
     return sorted(load_projects(session, current_user.admin.tenant_id))
 
 
-def load_live_agent(session: Session, agent_id: str) -> Client:
-    """Return an agent. Raise NotFound if it does not exist or has been removed."""
-    agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
-    if agent.status is ClientStatus.REMOVED:
+def load_live_client(session: Session, kind: PrincipalKind, public_id: str) -> Client:
+    """Return an agent or a service. Raise NotFound if it does not exist or has been removed."""
+    client = read_client(session, current_user.admin, kind, public_id)
+    if client.status is ClientStatus.REMOVED:
         raise NotFound
-    return agent
+    return client

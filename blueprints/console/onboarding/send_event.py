@@ -16,7 +16,7 @@ from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditField, EditForm, TextField
 from blueprints.console.common.forms import FormError, submit_once
-from blueprints.console.common.lookups import load_live_agent, load_slugs
+from blueprints.console.common.lookups import load_live_client, load_slugs
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
 from restante.accounts.clients import list_clients, read_client
@@ -133,7 +133,7 @@ def find_recipient(session: Session, address: str) -> Client | None:
     admin = current_user.admin
     agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
     try:
-        return load_live_agent(session, agent_id)
+        return load_live_client(session, PrincipalKind.AGENT, agent_id)
     except errors.NotFound:
         return None
 

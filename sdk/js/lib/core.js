@@ -216,11 +216,10 @@ export class ClientCore {
 
   /** Replace the server's advice, which is for callers who request their own tokens. */
   #explainMissingScope({ problem, requiredScope: scope }) {
-    let remedy = `Check the project's name, or ask an administrator to run \`restante agent grant ${this.credentials.principalId} ${scope}\`.`;
+    const kind = this.isAgent ? "agent" : "service";
+    let remedy = `Check the project's name, or ask an administrator to run \`restante ${kind} grant ${this.credentials.principalId} ${scope}\`.`;
     if (this.credentials.scope !== null) {
       remedy = "Add it to the client's scope option, or ask an administrator to grant it.";
-    } else if (!this.isAgent) {
-      remedy = `Check the project's name. A service's scopes cannot change, so ask an administrator for a new one: \`restante service create --name NAME --scope ${scope}\`.`;
     }
     return new errors.InsufficientScope({ ...problem, detail: `The token lacks the scope ${scope}. ${remedy}` });
   }

@@ -123,7 +123,7 @@ def test_grants_write_scope_cannot_escalate_privileges(world: World, alice: Call
     path = f"admin/agents/{granter.id}/grants"
     assert granter.call("PUT", path, json={"grants": []}).status_code == 404
     path = f"admin/services/{granter.id}/grants"
-    assert granter.call("PUT", path, json={"grants": []}).status_code == 404
+    assert granter.call("PUT", path, json={"grants": []}).status_code == 403
     assert pointers(replace_grants(granter, alice, "tenant:grants:write")) == ["/grants/0"]
     assert replace_grants(granter, alice, "agent:*:publish").status_code == 200
     # Acting as the agent needs a credential, which this caller cannot create.

@@ -126,7 +126,7 @@ def test_stale_scope_form_keeps_newer_grants(
     assert "agent:main:claim" in shown
     form = {
         "csrf": first_tab.token(),
-        "agent": alice.id,
+        "client": alice.id,
         "had": [item for item in shown if item != "agent:main:claim"],
         "grant": [item for item in shown if item != "agent:main:claim"] + ["agent:other:read"],
     }

@@ -28,6 +28,8 @@ _SERVER_COMMANDS = {
     "quarantine": "quarantine",
     "serve": "serve",
     "service create": "service create",
+    "service grant": "service grant",
+    "service revoke": "service revoke",
     "source": "source",
 }
 _EXAMPLES = {

@@ -151,8 +151,8 @@ def send_rows(client: Publisher, rows: Sequence[Row]) -> None:
         client.forget_tokens()
         if isinstance(failure := _probe(client, _EMPTY_PUBLICATION), errors.InsufficientScope):
             raise errors.RestanteError(
-                "The relay's agent or service may not publish in any project. Grant an agent the"
-                " scope agent:PROJECT:publish, or use a new service from `restante service create`."
+                "The relay's agent or service may not publish in any project. Grant it the scope"
+                " agent:PROJECT:publish, with `restante service grant` or `restante agent grant`."
             ) from error
         if failure:
             raise errors.RestanteError(f"A request without any row fails too. {failure}") from error

@@ -214,14 +214,10 @@ class ApiSession:
         credentials, scope = self.credentials, error.required_scope
         if isinstance(credentials, ClientCredentials) and credentials.scope is not None:
             remedy = "Add it to the client's scope option, or ask an administrator to grant it."
-        elif not self.is_agent:
-            remedy = (
-                "Check the project's name. A service's scopes cannot change, so ask an"
-                f" administrator for a new one: `restante service create --name NAME --scope {scope}`."
-            )
         else:
+            kind = "agent" if self.is_agent else "service"
             remedy = (
-                "Check the project's name, or ask an administrator to run `restante agent grant"
+                f"Check the project's name, or ask an administrator to run `restante {kind} grant"
                 f" {credentials.principal_id} {scope}`."
             )
             if isinstance(credentials, LoginCredentials):

@@ -122,7 +122,7 @@ def test_member_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
     other.get(f"/inboxes/{setup.agent.id}/grants")
     assert "Only a tenant admin can change scopes." in other.page.text
     assert all("disabled" in box.attributes for box in other.page.all("input", name="grant"))
-    form = {"csrf": other.token(), "agent": setup.agent.id, "had": "agent:main:claim", "why": "x"}
+    form = {"csrf": other.token(), "client": setup.agent.id, "had": "agent:main:claim", "why": "x"}
     for path in (PREVIEW, APPLY):
         assert other.post(path, form).status_code == 403
     assert "agent:main:claim" in setup.held()
@@ -135,7 +135,7 @@ def test_agents_of_other_tenants_return_404(setup: ScopeSetup) -> None:
     for agent in (setup.agent.id, unknown_id("agt")):
         assert rival.get(f"/inboxes/{agent}/grants").status_code == 404
         for path in (PREVIEW, APPLY):
-            form = {"csrf": rival.token(), "agent": agent, "had": "agent:main:claim", "why": "x"}
+            form = {"csrf": rival.token(), "client": agent, "had": "agent:main:claim", "why": "x"}
             assert rival.post(path, form).status_code == 404, path
     rival.get("/scopes")
     assert "laptop" not in rival.page.text

@@ -80,7 +80,7 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     before = len(audit_entries(setup.world))
     data = {
         "csrf": setup.admin.token(),
-        "agent": setup.agent.id,
+        "client": setup.agent.id,
         "had": ticked,
         "grant": ["agent:main:read", "agent:main:publish", "agent:other:publish"],
     }
@@ -96,6 +96,6 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
 
 def test_scopes_of_a_removed_agent_cannot_be_edited(setup: ScopeSetup) -> None:
     setup.admin.get(f"/inboxes/{setup.agent.id}/grants")
-    form = {"csrf": setup.admin.token(), "agent": setup.agent.id, "grant": "agent:other:read"}
+    form = {"csrf": setup.admin.token(), "client": setup.agent.id, "grant": "agent:other:read"}
     step(administrator(setup.world), setup.agent, "remove")
     assert setup.admin.post(PREVIEW, form).status_code == 404

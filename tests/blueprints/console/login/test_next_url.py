@@ -96,7 +96,7 @@ def test_theme_change_on_post_response_redirects_to_get_page(
     browser.post(path, {"csrf": browser.token()}, headers=referer(world, path))
     assert browser.send("/theme", theme="dark").headers["Location"] == f"/events/{event}"
     agent = world.agent("acme", "anna", verbs("main"))
-    form = {"csrf": browser.token(), "agent": agent.id, "had": "agent:main:publish"}
+    form = {"csrf": browser.token(), "client": agent.id, "had": "agent:main:publish"}
     browser.post("/scopes/preview", form, headers=referer(world, FORM_PAGE))
     assert browser.answer.status_code in (200, 422)
     assert browser.send("/theme", theme="dark").headers["Location"] == FORM_PAGE

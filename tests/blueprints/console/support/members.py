@@ -23,7 +23,7 @@ class ScopeSetup:
         """Post changes such as `+agent:main:read` and `-agent:main:claim`."""
         form = {
             "csrf": self.admin.token(),
-            "agent": self.agent.id,
+            "client": self.agent.id,
             "grant": [change[1:] for change in changes if change.startswith("+")],
             "had": [change[1:] for change in changes if change.startswith("-")],
             "why": why,

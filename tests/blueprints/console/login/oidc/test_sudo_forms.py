@@ -87,7 +87,7 @@ def test_restored_scope_changes_are_previewed_again(
     agent = world.agent("acme", "anna", verbs("main", "read"))
     form = {
         "csrf": stale_browser.token(),
-        "agent": agent.id,
+        "client": agent.id,
         "grant": "agent:main:claim",
         "why": "reads along",
     }
