@@ -175,7 +175,10 @@ LEASE_EXPIRY_RATE = _gauge(
 class _SampleCollector(Collector):
     """A collector for the database metrics in the last sample."""
 
-    def __init__(self, sample: SampleValues, age_seconds: float) -> None:
+    def __init__(
+        self, sample: SampleValues, agent_names: dict[str, str], age_seconds: float
+    ) -> None:
+        self._agent_names = agent_names
         self._sample = sample
         self._age_seconds = age_seconds
 
@@ -184,13 +187,13 @@ class _SampleCollector(Collector):
             "inbox_depth_per_agent",
             "Pending events in the fullest inboxes. The agent label rest is the sum of all other "
             "inboxes.",
-            labels=["agent"],
+            labels=["agent", "agent_name"],
         )
         for (scope, measure), amount in sorted(self._sample.items()):
             if measure == Measure.PENDING and scope != GLOBAL_SCOPE:
-                depth.add_metric([scope], amount)
+                depth.add_metric([scope, self._agent_names.get(scope, "")], amount)
             elif measure == Measure.DEPTH_OF_THE_REST:
-                depth.add_metric(["rest"], amount)
+                depth.add_metric(["rest", ""], amount)
         yield depth
         descriptions = {
             Measure.OLDEST_PENDING_AGE: "Age in seconds of the oldest pending event.",
@@ -230,6 +233,8 @@ class Metrics:
         self._read_at = time.monotonic()
         self._get_request_histogram = cache(REQUESTS.labels)
         self.expired_leases = 0
+        self.agent_names: dict[str, str] = {}
+        """The names of the sample's agents, by ID. A name is unique only within its tenant."""
 
     @property
     def sample(self) -> SampleValues:
@@ -263,7 +268,9 @@ class Metrics:
     def render(self) -> bytes:
         """Return the body of /metrics, for all processes of the host."""
         registry = CollectorRegistry()
-        registry.register(_SampleCollector(self._sample, time.monotonic() - self._read_at))
+        registry.register(
+            _SampleCollector(self._sample, self.agent_names, time.monotonic() - self._read_at)
+        )
         if folder := os.environ.get(MULTIPROC_DIR_VARIABLE):
             registry.register(_AllProcessesCollector(folder))
             return generate_latest(registry)

@@ -89,12 +89,12 @@ groups:
           description: "The oldest pending event has waited for {{ $value | humanizeDuration }}. Check whether its agent is offline, paused or overloaded."
           runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
       - alert: RestanteInboxNearlyFull
-        expr: max by (agent) (inbox_depth_per_agent{job="restante",agent!="rest"}) > 80000
+        expr: max by (agent, agent_name) (inbox_depth_per_agent{job="restante",agent!="rest"}) > 80000
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "An inbox is nearly full."
-          description: "{{ $labels.agent }} has {{ $value }} pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
+          description: "{{ $labels.agent_name }} ({{ $labels.agent }}) has {{ $value }} pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
           runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
       - alert: RestanteQuarantineGrowing
         expr: sum by (reason) (increase(quarantined_total{job="restante"}[15m])) > 10

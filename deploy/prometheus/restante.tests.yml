@@ -15,7 +15,7 @@ tests:
       - {series: 'sample_age_seconds{job="restante"}', values: "14x60"}
       - {series: 'commits_lost{job="restante"}', values: "0x60"}
       - {series: 'oldest_pending_age_seconds{job="restante"}', values: "60x60"}
-      - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1"}', values: "5000x60"}
+      - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer"}', values: "5000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="rest"}', values: "900000x60"}
       - {series: 'quarantined_total{job="restante",reason="rejected"}', values: "0+0x30 1x30"}
       - {series: 'claims_total{job="restante",kind="first"}', values: "0+1000x60"}
@@ -71,8 +71,8 @@ tests:
       - {series: 'commits_lost{job="restante",instance="b:8000"}', values: "1x60"}
       - {series: 'sample_age_seconds{job="restante",instance="a:8000"}', values: "660x60"}
       - {series: 'oldest_pending_age_seconds{job="restante",instance="a:8000"}', values: "172800x60"}
-      - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="a:8000"}', values: "90000x60"}
-      - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="b:8000"}', values: "90000x60"}
+      - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer",instance="a:8000"}', values: "90000x60"}
+      - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer",instance="b:8000"}', values: "90000x60"}
       - {series: 'quarantined_total{job="restante",reason="attempts_exhausted"}', values: "0+2x60"}
       - {series: 'claims_total{job="restante",kind="first"}', values: "0+1000x60"}
       - {series: 'lease_expirations_total{job="restante"}', values: "0+250x60"}
@@ -140,10 +140,10 @@ tests:
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull
         exp_alerts:
-          - exp_labels: {severity: ticket, agent: agt_1}
+          - exp_labels: {severity: ticket, agent: agt_1, agent_name: packer}
             exp_annotations:
               summary: "An inbox is nearly full."
-              description: "agt_1 has 90000 pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
+              description: "packer (agt_1) has 90000 pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
               runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
       - eval_time: 50m
         alertname: RestanteQuarantineGrowing

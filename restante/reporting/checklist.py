@@ -30,7 +30,7 @@ class Checklist:
     """The progress of a tenant that has not completed an event yet.
 
     Attributes:
-        agent: The agent to continue with: one that has connected, or else the newest, or None.
+        agent: The agent to continue with: one that has asked for events, or else the newest, or None.
         has_events: Whether any inbox has received an event.
     """
 
@@ -63,7 +63,7 @@ def load_checklist(session: Session, admin: AdminCaller) -> Checklist | None:
     return Checklist(
         has_project=bool(load_projects(session, tenant_id)),
         agent=max(
-            agents, key=lambda item: (item.last_seen_at is not None, item.created_at), default=None
+            agents, key=lambda item: (item.polled_at is not None, item.created_at), default=None
         ),
         has_events=bool(states),
     )

@@ -66,11 +66,14 @@ def init(email: str, url: str | None, name: str | None) -> None:
             "that rate limits and the audit log see each client's address."
         )
     summary = f"Created the tenant {admin.tenant_name}, the project {PROJECT} and an admin."
+    lines = [summary if is_new else "Restante is already set up.", f"Database: {database}"]
+    # The systemd unit and the container image set the folder, and start the server themselves.
+    if not read_settings(os.environ, ["instance"]):
+        lines.append("If the server is not running yet, run `restante serve` in this folder.")
+    lines.append(f"Sign in as {email} with this link, which works once:\n\n  {link}")
     print_result(
         {"url": link, "tenant": admin.tenant_name, "database": database, "created": is_new},
-        f"{summary if is_new else 'Restante is already set up.'}\nDatabase: {database}\n"
-        "If the server is not running yet, run `restante serve` in this folder.\n"
-        f"Sign in as {email} with this link, which works once:\n\n  {link}",
+        "\n".join(lines),
     )
 
 

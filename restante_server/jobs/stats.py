@@ -169,7 +169,9 @@ class MetricsUpdater:
         self._retries = retries
         metrics.LEASE_EXPIRY_RATE.set(self._lease_expiry_rate())
         if self._pass_number % PASSES_PER_SAMPLE == 0:
-            self.process_metrics.sample = job.database.run(samples.latest_samples)
+            sample = job.database.run(samples.latest_samples)
+            names = job.database.run(partial(samples.load_agent_names, sample=sample))
+            self.process_metrics.sample, self.process_metrics.agent_names = sample, names
         self._pass_number += 1
         return {"streams": len(self.streams or ())}
 

@@ -78,7 +78,7 @@ def test_expressions_use_existing_labels(expression: str) -> None:
         "callback_attempts_total": {"outcome"},
         "source_deliveries_total": {"outcome"},
         "deadlock_retries_total": {"statement"},
-        "inbox_depth_per_agent": {"agent"},
+        "inbox_depth_per_agent": {"agent", "agent_name"},
         "http_request_seconds_bucket": {"method", "route", "status", "le"},
         "http_request_seconds_count": {"method", "route", "status"},
     }

@@ -23,7 +23,9 @@ BLOCKS = list(blocks(ROOT / "README.md"))
 (PROGRAM,) = (block for block in BLOCKS if block.language == "python")
 
 
-def test_handler_asks_first_and_replies_only_if_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handler_asks_first_and_replies_only_if_accepted(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(Agent, "run", lambda _: None)
     names: dict[str, Any] = {}
     exec(PROGRAM.text, names)  # noqa: S102 - The README's own example.
@@ -32,6 +34,9 @@ def test_handler_asks_first_and_replies_only_if_accepted(monkeypatch: pytest.Mon
     assert asked == Ask("approvals", {"text": QUESTION, "proposal": REPLY})
     assert handle(make_delivery({}, answer="accept", question=asked)) == {"reply": REPLY}
     assert handle(make_delivery({}, answer="decline", question=asked)) == {"reply": None}
+    _, accepted, declined = capsys.readouterr().out.splitlines()
+    assert REPLY in accepted
+    assert "decline" in declined
 
 
 @pytest.mark.long_simulation(reason="starts a demo, an agent and a browser")

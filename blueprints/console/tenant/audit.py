@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.callbacks.callback_status import CHALLENGE_FAILURES
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filter_bar import with_query
@@ -60,6 +61,7 @@ _REASON_LABELS = {
     ("link.create", "invite"): "Invitation link",
     ("token.issue", "device"): "Device login",
     ("token.issue", "browser"): "Browser login",
+    **{("callback.challenge", reason): text for reason, text in CHALLENGE_FAILURES.items()},
 }
 _ROLE_ACTIONS = ("member.invite", "member.update")
 EXPORT_BATCH_SIZE = 500

@@ -12,6 +12,8 @@ from enum import StrEnum
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import Client
 from restante.models.stats import Sample
 from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.loading import change_rows, insert_many
@@ -78,6 +80,15 @@ def latest_samples(session: Session) -> SampleValues:
     values = {(row.scope, row.measure): row.amount for row in rows}
     age = (rows[0].now + clock_offset(session) - rows[0].sampled_at).total_seconds()
     return values | {(GLOBAL_SCOPE, Measure.SAMPLE_AGE): max(0.0, age)}
+
+
+def load_agent_names(session: Session, sample: SampleValues) -> dict[str, str]:
+    """Return the names of the agents in a sample, by public ID."""
+    ids = {decode_id(Prefix.AGENT, scope): scope for scope, _ in sample if scope != GLOBAL_SCOPE}
+    if not ids:
+        return {}
+    query = select(Client.principal_id, Client.name).where(Client.principal_id.in_(list(ids)))
+    return {ids[agent_id]: name for agent_id, name in session.execute(query)}
 
 
 _LAST_SLOT = (

@@ -106,7 +106,7 @@ def open_callback_review(page: Page) -> None:
     wait_for_count(page, "sample-shipping", "6 pending")
     page.goto("/overview")
     reload_until_visible(page.get_by_role("link", name="Review callback")).click()
-    reload_until_visible(page.get_by_role("link", name="Review 127.0.0.1")).click()
+    expect(page.get_by_role("button", name="Approve callback")).to_be_visible()
 
 
 def _approve_callback(page: Page) -> None:

@@ -145,3 +145,11 @@ def test_no_command_requires_the_tenant_option() -> None:
     for name, command in walk_commands("restante", main):
         options = [option for option in command.params if isinstance(option, click.Option)]
         assert not any(option.required and "--tenant" in option.opts for option in options), name
+
+
+def test_installed_service_is_not_told_to_run_serve(tmp_path: Path) -> None:
+    installed = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
+    assert "restante serve" in CliRunner().invoke(main, INIT).output
+    output = CliRunner().invoke(main, INIT, env=installed).output
+    assert "/sign-in/" in output
+    assert "restante serve" not in output

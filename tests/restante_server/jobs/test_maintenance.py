@@ -20,7 +20,7 @@ from restante.storage.clock import database_now
 from restante.storage.prune import BATCH_SIZE, prune
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_maintenance_jobs
-from restante_server.jobs.stats import TOP_INBOXES
+from restante_server.jobs.stats import TOP_INBOXES, MetricsUpdater
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
 from tests.support.databases.per_worker import TestDatabase
@@ -157,8 +157,8 @@ def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -
 def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
     database: TestDatabase, tenant: Tenant
 ) -> None:
-    agents = [tenant.agent() for _ in range(TOP_INBOXES + 3)]
-    first = agents[0]
+    first = tenant.agent(name="fullest")
+    agents = [first, *(tenant.agent() for _ in range(TOP_INBOXES + 2))]
     first.publish_many([first.publication(recipients=tuple(a.id for a in agents))])
     first.publish()
     make_job("sample", database).run_once()
@@ -168,8 +168,10 @@ def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
     assert encode_id(Prefix.AGENT, first.id) in named
     assert figures[GLOBAL_SCOPE, Measure.DEPTH_OF_THE_REST] == 3
     text = Metrics()
-    text.sample = figures
-    assert b'inbox_depth_per_agent{agent="rest"} 3.0' in text.render()
+    MetricsUpdater(text, [database]).run(make_job("sample", database))
+    assert b'inbox_depth_per_agent{agent="rest",agent_name=""} 3.0' in text.render()
+    labels = f'agent="{encode_id(Prefix.AGENT, first.id)}",agent_name="fullest"'
+    assert f"inbox_depth_per_agent{{{labels}}} 2.0" in text.render().decode()
 
 
 def test_inbox_operations_update_metrics(database: TestDatabase, inbox: AgentInbox) -> None:

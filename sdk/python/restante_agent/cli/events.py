@@ -88,11 +88,11 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
         (
             event.sequence_number,
             event.event_id,
-            event.recipient_id,
+            recipient,
             event.status + (" (already published)" if event.existing else ""),
             event.presence and describe_presence(event.presence),
         )
-        for event in published.events
+        for recipient, event in zip(fields["recipients"], published.events, strict=True)
     )
     print_table(["sequence", "event", "recipient", "status", "presence"], rows)
 

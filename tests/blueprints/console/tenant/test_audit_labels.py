@@ -18,6 +18,7 @@ from restante.models.audit import AuditEntry
             "role changed from tenant_admin to member",
             "role changed from tenant admin to member",
         ),
+        ("callback.challenge", "status", "The endpoint responded with a status other than 200."),
         ("agent.create", "a@example.com", None),
         ("agent.pause", "a_b", "a_b"),
         ("agent.pause", None, None),
