@@ -17,7 +17,7 @@
   const FONT = `11px ${getComputedStyle(document.body).fontFamily}`;
   const HELP = "Left and right arrow keys read values. Plus and minus zoom, and 0 resets the zoom.";
   const times = window.restanteTimes;
-  const charts = [];
+  let charts = [];
   let zoom = /^#zoom=(\d+)-(\d+)$/.exec(location.hash)?.slice(1).map(Number) ?? null;
 
   /* Formatting */
@@ -74,13 +74,6 @@
       this.host.addEventListener("keydown", (event) => this.onKey(event));
       this.host.addEventListener("blur", () => setCursor(null));
       panel.addEventListener("click", (event) => this.onClick(event.target.closest("button")));
-      panel.addEventListener(
-        "scroll",
-        (event) => {
-          this.tableScroll = event.target.scrollTop;
-        },
-        true,
-      );
       new ResizeObserver(() => {
         if (this.host.clientWidth) this.plot?.setSize(this.size);
       }).observe(this.host);
@@ -99,11 +92,9 @@
       return this.panel.querySelector(`.tools [name=${name}]`);
     }
 
-    /* Read the table again if a live update has replaced it. */
+    /* Read the table, which a live update may have changed. */
     update() {
       const table = this.panel.querySelector("table");
-      if (table === this.table) return;
-      this.table = table;
       this.button("view").hidden = !table;
       if (!table) {
         this.plot?.destroy();
@@ -111,7 +102,6 @@
         this.button("reset").hidden = true;
         return;
       }
-      if (this.tableScroll) table.parentElement.scrollTop = this.tableScroll;
       this.data = readTable(table);
       this.renderRowTimes();
       this.renderLegend();
@@ -136,7 +126,8 @@
 
     renderRowTimes() {
       this.data.rows.forEach((row, index) => {
-        row.cells[0].textContent = formatTime(this.times[index], "minute");
+        const text = formatTime(this.times[index], "minute");
+        if (row.cells[0].textContent !== text) row.cells[0].textContent = text;
       });
     }
 
@@ -438,8 +429,10 @@
         chart.plot.redraw(true, true);
       });
 
-  charts.push(...[...document.querySelectorAll("[data-chart]")].map((panel) => new Chart(panel)));
   const update = () => {
+    charts = [...document.querySelectorAll("[data-chart]")].map(
+      (panel) => charts.find((chart) => chart.panel === panel) ?? new Chart(panel),
+    );
     for (const chart of charts) chart.update();
   };
   update();

@@ -12,8 +12,6 @@
   };
 
   htmx.on("htmx:beforeSwap", (event) => {
-    // Only a poll takes the hx-swap-oob regions out of a page.
-    htmx.config.allowNestedOobSwaps = !isPost(event);
     const { xhr, isError } = event.detail;
     if (!isPost(event) || !isError) return;
     // htmx ignores error responses. Show the console's own, but not those of a proxy.

@@ -18,8 +18,11 @@
   };
   const update = () => {
     for (const lease of document.querySelectorAll("[data-remaining]")) {
-      if (!deadlines.has(lease)) deadlines.set(lease, Date.now() + lease.dataset.remaining * 1000);
-      const remaining = Math.max(0, Math.round((deadlines.get(lease) - Date.now()) / 1000));
+      const version = `${lease.dateTime} ${lease.dataset.remaining}`; // A live update changes these.
+      if (deadlines.get(lease)?.version !== version) {
+        deadlines.set(lease, { version, at: Date.now() + lease.dataset.remaining * 1000 });
+      }
+      const remaining = Math.max(0, Math.round((deadlines.get(lease).at - Date.now()) / 1000));
       const text = formatDuration(remaining);
       if (lease.textContent !== text) lease.textContent = text;
       lease.classList.toggle("expiring", remaining < lease.dataset.duration * 0.2);

@@ -1,5 +1,5 @@
-/* A page's #poll element reloads the page with htmx, which replaces the regions marked hx-swap-oob.
-   This script keeps that from disturbing the reader, and reports polls that fail. */
+/* A page's #poll element fetches the page again with htmx, and patch.js applies the differences.
+   This script holds back the parts that the reader is using, and reports polls that fail. */
 "use strict";
 (() => {
   // Reload a page from the back-forward cache, because its session may have ended.
@@ -9,15 +9,13 @@
   if (!document.getElementById("poll")) return;
 
   const TIMEOUT_MS = 15000;
+  const FAILURES = { 204: "unavailable", 401: "signed-out", 403: "unavailable", 404: "unavailable" };
   const all = (root, selector) => [...root.querySelectorAll(selector)];
-  const markup = (region) => region.outerHTML.replace(' hx-swap-oob="true"', "");
-  const readMarkup = (page) => new Map(all(page, "[hx-swap-oob]").map((region) => [region.id, markup(region)]));
-  let lastMarkup = readMarkup(document);
+  const { track, patch, getSource } = window.restantePatch;
+  const layout = document.querySelector(".layout");
+  track(layout);
   const isPoll = (event) => event.detail.requestConfig.elt.id === "poll";
   let isStopped = false;
-  let isPollResponse = false;
-  let isPaused = false;
-  let restoreState;
 
   const hasEdits = (root) =>
     all(root, "input, textarea").some((field) =>
@@ -31,54 +29,47 @@
     );
 
   const IN_USE = [
-    ":is(input:not([type=checkbox]), textarea, select):focus",
-    "details[open]:is(.confirm, [data-menu]), details[open] :is(form, .popover)",
+    "form:has(:is(input:not([type=checkbox]), textarea, select):focus)",
+    ":is(a, button, input, summary):active",
     // A click must not land on another row. On a touch screen, :hover stays after a tap.
-    matchMedia("(hover: hover)").matches ? ":active, tbody :is(button, input):hover" : ":active",
+    ...(matchMedia("(hover: hover)").matches ? ["tbody :is(button, input):hover"] : []),
   ].join();
-  const isInUse = (region) =>
-    hasEdits(region) ||
-    region.querySelector(IN_USE) !== null ||
-    (!getSelection().isCollapsed && getSelection().containsNode(region, true));
 
-  /* Name each element by its row and its position there, so that it is found after rows have moved. */
-  const nameElements = (region) => {
-    const counts = new Map();
-    return all(region, "a, button, input, details, summary, div, pre, ol, [tabindex]")
-      .concat(region)
-      .map((element) => {
-        const row = element.closest("[data-row], tr");
-        const label = element.matches("button") ? element.textContent : element.getAttribute("href");
-        const name = [row?.dataset.row ?? row?.querySelector("a")?.href, element.tagName, element.id, label].join();
-        counts.set(name, (counts.get(name) ?? 0) + 1);
-        return [`${name},${counts.get(name)}`, element];
-      });
+  /* Return the elements that must not change now. A form is held as a whole, because its hidden
+     fields and its action belong to what the reader saw. So is a list, whose rows could move. */
+  const listHeldElements = () => {
+    const menus = all(layout, "details[open]:is(.confirm, [data-menu], :has(> .popover))");
+    const elements = [
+      ...all(layout, IN_USE),
+      ...all(layout, "form").filter(hasEdits),
+      ...menus.filter((menu) => !getSource(menu).open),
+    ];
+    if (!getSelection().isCollapsed) {
+      const node = getSelection().getRangeAt(0).commonAncestorContainer;
+      const selected = node instanceof Element ? node : node.parentElement;
+      elements.push(selected.contains(layout) ? layout : selected);
+    }
+    return elements.flatMap((element) => [element, element.closest("form"), element.closest("tbody, ol, ul")]);
   };
 
-  /* Return a function that gives a region's replacement the same open details, scroll and focus. */
-  const saveState = (region) => {
-    const states = new Map(
-      nameElements(region).map(([name, element]) => [
-        name,
-        {
-          open: element.open,
-          left: element.scrollLeft,
-          top: element.scrollTop,
-          focus: element === document.activeElement,
-        },
-      ]),
-    );
-    return () => {
-      const pairs = nameElements(document.getElementById(region.id)).map(([name, element]) => [
-        element,
-        states.get(name) ?? {},
-      ]);
-      for (const [element, { open }] of pairs) if (open !== undefined) element.open = open;
-      for (const [element, { left, top, focus }] of pairs) {
-        if (left || top) element.scrollTo(left, top);
-        if (focus) element.focus({ preventScroll: true });
-      }
-    };
+  /* Apply a poll's response, and return the page's status. */
+  const update = (xhr) => {
+    const newer = new DOMParser().parseFromString(xhr.responseText, "text/html");
+    const requested = new URL(document.getElementById("poll").getAttribute("hx-get"), location);
+    const isSamePage = new URL(xhr.responseURL).pathname === requested.pathname;
+    if (!isSamePage || !newer.getElementById("poll")) return "unavailable";
+    // Each response has a new form key. With the old one, a form that is sent twice still counts once.
+    const formKey = layout.querySelector("[name=form_key]");
+    if (formKey) for (const field of all(newer, "[name=form_key]")) field.value = formKey.value;
+
+    const focused = document.activeElement;
+    const isCurrent = patch(layout, newer.querySelector(".layout"), listHeldElements());
+    if (focused !== document.activeElement) focused.focus({ preventScroll: true }); // Its row has moved.
+    document.title = newer.title;
+    htmx.process(layout);
+    document.dispatchEvent(new Event("restante:swapped"));
+    document.dispatchEvent(new Event("restante:render-times"));
+    return isCurrent ? "live" : "paused";
   };
 
   const showStatus = (status) => {
@@ -99,47 +90,22 @@
     if (event.target.id === "poll") event.detail.timeout = TIMEOUT_MS;
   });
   htmx.on("htmx:beforeOnLoad", (event) => {
-    isPollResponse = isPoll(event);
-    isPaused = false;
-    if (!isPollResponse) for (const id of lastMarkup.keys()) lastMarkup.set(id, ""); // A form may replace them.
     // A 401 leads to the sign-in page, which would lose unsent input.
-    const isSignedOut = isPollResponse && event.detail.xhr.status === 401;
+    const isSignedOut = isPoll(event) && event.detail.xhr.status === 401;
     if (isSignedOut && all(document, "main form[method=post]").some(hasEdits)) event.preventDefault();
   });
-  // A form's response can replace the whole page, with other regions than it had before.
-  htmx.on("htmx:afterSwap", ({ target, detail }) => {
-    if (target.id !== "page") return;
-    lastMarkup = readMarkup(new DOMParser().parseFromString(detail.xhr.responseText, "text/html"));
+  htmx.on("htmx:beforeSwap", (event) => {
+    if (isPoll(event)) event.detail.shouldSwap = false;
   });
-  htmx.on("htmx:oobBeforeSwap", ({ detail }) => {
-    if (!isPollResponse) return;
-    const region = detail.target;
-    const incoming = markup(detail.fragment.firstElementChild);
-    const hasChanged = lastMarkup.has(region.id) && lastMarkup.get(region.id) !== incoming;
-    detail.shouldSwap = hasChanged && !isInUse(region);
-    isPaused ||= hasChanged && !detail.shouldSwap;
-    if (!detail.shouldSwap) return;
-    lastMarkup.set(region.id, incoming);
-    restoreState = saveState(region);
-  });
-  htmx.on("htmx:oobAfterSwap", () => {
-    document.dispatchEvent(new Event("restante:swapped"));
-    restoreState?.();
-    restoreState = undefined;
+  // A form's response can replace the page's content.
+  htmx.on("htmx:afterSwap", ({ target }) => {
+    if (target.id === "page") track(target);
   });
   htmx.on("htmx:afterRequest", (event) => {
     if (!isPoll(event)) return;
     const { status } = event.detail.xhr;
     isStopped = status === 403; // Each denied request is written to the audit log.
-    showStatus(
-      {
-        200: isPaused ? "paused" : "live",
-        204: "unavailable",
-        401: "signed-out",
-        403: "unavailable",
-        404: "unavailable",
-      }[status] ?? "offline",
-    );
+    showStatus(status === 200 ? update(event.detail.xhr) : (FAILURES[status] ?? "offline"));
   });
   document.addEventListener("DOMContentLoaded", () => showStatus("live"));
 })();

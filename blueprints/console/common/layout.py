@@ -124,7 +124,7 @@ def build_template_context() -> dict[str, Any]:
         "section": _SECTIONS.get(name, name),
         "current_url": current_url,
         "return_url": find_return_url(),
-        "poll_url": current_url if request.method == "GET" else None,
+        "poll_url": current_url,
         "is_first_page": "page" not in request.values,
     }
 

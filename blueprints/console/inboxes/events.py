@@ -154,7 +154,8 @@ def _render_event(
     event = event_detail.inspect_event(session, admin, raw_id)
     quarantined = event.status is Status.QUARANTINED
     # The read is audited, so a poll must not repeat it, and another site's link must not cause it.
-    keeps_content = quarantined and is_background_request() and "has_content" in request.args
+    content_version = f"quarantined-{event.generation}" if quarantined else "opened"
+    keeps_content = is_background_request() and request.args.get("has_content") == content_version
     is_from_other_site = request.headers.get("Sec-Fetch-Site") in ("cross-site", "same-site")
     if quarantined and not (content or keeps_content or is_from_other_site):
         content = event_detail.read_content(session, admin, raw_id)
@@ -231,10 +232,10 @@ def _render_event(
         content=content,
         keeps_content=keeps_content,
         poll_url=url_for(
-            "console.events.show",
+            "console.events.confirm_cancel" if confirming_cancel else "console.events.show",
             event_id=event_id,
             has_result=shows_result or None,
-            has_content=quarantined or None,
+            has_content=content_version if content or keeps_content or quarantined else None,
         ),
         keeps_payloads=bool(project and project.keep_payload_seconds),
     )

@@ -11,6 +11,7 @@ from werkzeug import Response
 from blueprints.console.callbacks.commands import build_commands
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.forms import FormError, submit_once
+from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
@@ -75,18 +76,27 @@ def _render_tab(
         build_commands(None if project == agent.default_project else project),
     )
     client = request.values.get("client", "callback" if may_register else None)
+    selected = next((guide for guide in guides if guide.name == client), guides[0])
     new = request.args.get("new")
+    has_secret = secret is not None or (is_background_request() and "has_secret" in request.args)
     return render_agent_page(
         session,
         inbox,
         "connect",
         error=error,
-        poll_url=url_for(".show", agent_id=agent.public_id, project=project, new=new),
+        poll_url=url_for(
+            ".show",
+            agent_id=agent.public_id,
+            project=project,
+            client=selected.name,
+            new=new,
+            has_secret=has_secret or None,
+        ),
         guides=guides,
-        selected=next((guide for guide in guides if guide.name == client), guides[0]),
+        selected=selected,
         projects=projects,
         project=project,
-        has_secret=secret is not None,
+        has_secret=has_secret,
         may_register=may_register,
         is_new=new == "agent",
         allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),

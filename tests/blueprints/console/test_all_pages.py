@@ -59,8 +59,8 @@ def asset_urls(page: Element) -> list[str]:
 
 
 def check_polling(world: World, browser: Browser) -> None:
-    """Check that a page with changing regions polls, and that its poll writes no audit entry."""
-    if not any("hx-swap-oob" in part.attributes for part in browser.page.one("main")):
+    """Check that a page's poll writes no audit entry."""
+    if not browser.page.all("div", id="poll"):
         return
     url, entries = browser.page.one("div", id="poll").attributes["hx-get"], audit_entries(world)
     assert browser.get(url, headers={"HX-Request": "true", "HX-Trigger": "poll"}).status_code == 200
@@ -77,7 +77,7 @@ def check_page(browser: Browser, path: str) -> None:
         if form.attributes.get("method") == "post":
             assert form.all("input", name="csrf"), (path, form.attributes)
     for part in page:
-        if "hx-swap-oob" in part.attributes:
+        if "data-keep" in part.attributes:
             assert part.attributes.get("id"), (path, part.attributes)
     for cell in page.all("table"):
         assert len(cell.all("caption")) == 1, path

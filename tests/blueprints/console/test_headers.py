@@ -76,7 +76,7 @@ def test_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
             for attribute, value in element.attributes.items():
                 assert attribute != "style", (name, element)
                 is_active = attribute.startswith(("on", "hx-", "data-hx"))
-                assert not is_active or attribute == "hx-swap-oob", (name, element)
+                assert not is_active, (name, element)
                 if attribute in ("href", "src", "action", "formaction"):
                     assert re.match(r"/(?!/)|#|http://127\.0\.0\.1:8000$", value), (name, value)
         sheets = [link.attributes["href"] for link in page.all("link", rel="stylesheet")]

@@ -63,6 +63,7 @@ class SeededServer:
     """The seeded server. `ids` holds sample IDs by URL variable name."""
 
     world: World
+    settings: dict[str, str]
     served: LiveServer = field(init=False)
     members: dict[Role, Member] = field(default_factory=dict)
     agents: dict[str, Caller] = field(default_factory=dict)
@@ -92,10 +93,20 @@ class SeededServer:
 
 
 @contextmanager
-def seeded_server(
+def seeded_server(url: str, folder: Path, **options: Any) -> Iterator[SeededServer]:
+    """Serve a database that has no tables yet. The options are those of `seeded_world`."""
+    # Start the server last, or its sampler would race with the seeded history.
+    with seeded_world(url, folder, **options) as one:
+        port = int(one.url.rpartition(":")[2])
+        with LiveServer.in_folder(folder, url, port=port, settings=one.settings) as one.served:
+            yield one
+
+
+@contextmanager
+def seeded_world(
     url: str, folder: Path, *, full: bool = True, poison: int = 120, host: str = "127.0.0.1"
 ) -> Iterator[SeededServer]:
-    """Serve a database that has no tables yet; `poison`: how many events fail by one cause."""
+    """Fill a database without serving it. `poison` is how many events fail by one cause."""
     settings = {
         "RESTANTE_INSTANCE": str(folder / "instance"),
         "RESTANTE_HEARTBEAT_SECONDS": "2",  # streams are checked at every one
@@ -105,14 +116,12 @@ def seeded_server(
     port = free_port()
     public_url = settings["RESTANTE_PUBLIC_URL"] = f"http://{host}:{port}"
     with open_world(url, {"public_url": public_url, "egress_allow": WEBHOOK_HOST}) as world:
-        one = SeededServer(world)
+        one = SeededServer(world, settings)
         _create_tenant(one)
         one.ids["tenant_id"] = encode_id(Prefix.TENANT, world.tenants[TENANT])
         if full:
             _fill(one, poison)
-        # Start the server last, or its sampler would race with the seeded history.
-        with LiveServer.in_folder(folder, url, port=port, settings=settings) as one.served:
-            yield one
+        yield one
 
 
 def _create_tenant(one: SeededServer) -> None:

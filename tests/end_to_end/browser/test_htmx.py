@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
+from secrets import token_hex
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
@@ -12,14 +13,11 @@ from playwright.sync_api import Browser, Page, expect
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.passkeys import age_sessions
+from tests.end_to_end.browser.polling import pause_timers, poll
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
 
 pytestmark = pytest.mark.timeout(400)
-_RECORD_REQUESTS = """
-    window.sent = 0;
-    addEventListener("htmx:beforeRequest", () => window.sent++);
-"""
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +31,6 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     problems: list[str] = []
     with server.context(browser) as context:
-        context.add_init_script(_RECORD_REQUESTS)
         page = open_tab(context)
         page.on("pageerror", lambda error: problems.append(str(error)))
         page.on("console", lambda message: problems.append(message.text))
@@ -44,17 +41,8 @@ def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
 
 def open_paused(page: Page, path: str) -> None:
     """Open a page whose timers run only in `poll`."""
-    page.clock.install(time=0)
-    page.clock.pause_at(86_400)
+    pause_timers(page)
     page.goto(path)
-
-
-def poll(page: Page) -> bool:
-    """Let five seconds pass, and wait for the response. Return whether the page polled."""
-    before = page.evaluate("sent")
-    page.clock.run_for(5_000)
-    expect(page.locator(".htmx-request")).to_have_count(0)
-    return bool(page.evaluate("sent") > before)
 
 
 @pytest.mark.parametrize("use", ["checkbox", "text"])
@@ -78,11 +66,12 @@ def test_list_is_not_replaced_during_a_selection(
     expect(page.locator("#live")).to_be_visible()
 
 
-def test_replaced_region_keeps_focus_scroll_and_open_details(page: Page) -> None:
+def test_update_keeps_focus_scroll_and_open_details(page: Page) -> None:
     open_paused(page, "/inboxes")
     region = (
-        '<div id="list" hx-swap-oob="true">{}<details><summary>Trace</summary>'
+        '<div class="layout"><div id="list">{}<details><summary>Trace</summary>'
         f'<div class="truncate">{"w" * 1_000}</div></details></div>'
+        '<div id="poll" hx-get="/inboxes" hx-trigger="every 5s" hx-swap="none"></div></div>'
     )
     bodies = iter([region.format("first"), region.format("<a href=/>second</a>")])
     page.route("**/inboxes", lambda route: route.fulfill(body=next(bodies)))
@@ -94,6 +83,50 @@ def test_replaced_region_keeps_focus_scroll_and_open_details(page: Page) -> None
     expect(page.get_by_text("Trace")).to_be_focused()
     expect(page.locator("#list details")).to_have_attribute("open", "")
     assert page.locator("#list .truncate").evaluate("box => box.scrollLeft") == 40
+
+
+def test_typed_text_and_selected_text_survive_while_the_rest_changes(
+    server: SeededServer, page: Page
+) -> None:
+    agent = server.agents["night-batch"]
+    manager = server.world.service(TENANT, "manager", ["tenant:agents:write"])
+    open_paused(page, f"/inboxes/{agent.id}/settings")
+    page.get_by_label("Description").fill("Mine")
+    page.locator("#summary code").select_text()
+    manager.call("PATCH", f"admin/agents/{agent.id}", json={"description": "Theirs"})
+    assert poll(page)
+    expect(page.locator("#summary")).to_contain_text("Theirs")
+    expect(page.get_by_label("Description")).to_have_value("Mine")
+    assert page.evaluate("getSelection().toString()") == agent.id
+    # The form still knows what it started from, so it cannot overwrite the other change unnoticed.
+    with page.expect_response("**/settings") as saved:
+        page.get_by_role("button", name="Save settings").click()
+    assert saved.value.status == 409
+
+
+@pytest.mark.parametrize(
+    ("path", "button", "content"),
+    [
+        ("/inboxes/{agent}/connect", "Create client secret", "#secret-notice, .guides ol"),
+        ("/inboxes/{agent}/credentials", "Create client secret", "#secret-notice"),
+        ("/inboxes/{agent}/settings", "Save settings", "#flash"),
+        ("/events/{failed_event_id}", "Show payload", "#payload, #trace"),
+        ("/events?selected={failed_event_id}", "Show payload", "#selected-payload"),
+    ],
+)
+def test_poll_keeps_what_the_server_sends_only_once(
+    server: SeededServer, page: Page, path: str, button: str, content: str
+) -> None:
+    agent = server.world.agent(TENANT, f"once-{token_hex(4)}", ["agent:research:claim"])
+    open_paused(page, path.format(agent=agent.id, **server.ids))
+    with page.expect_navigation():
+        page.get_by_role("button", name=button, exact=True).click()
+    shown = page.locator(content).all_text_contents()
+    assert shown
+    for _ in range(2):
+        assert poll(page)
+        assert page.locator(content).all_text_contents() == shown
+    expect(page.locator("#live")).to_be_visible()
 
 
 def test_hidden_tab_does_not_poll(page: Page) -> None:

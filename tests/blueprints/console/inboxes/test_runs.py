@@ -125,7 +125,7 @@ def test_result_is_audited_for_each_visit_and_once_for_all_polls(
         assert "Splendid" in browser.get(path, headers=poll).text
     next_poll = browser.page.one("div", id="poll").attributes["hx-get"]
     assert "Splendid" not in browser.get(next_poll, headers=poll).text
-    assert "hx-swap-oob" not in browser.page.one("div", id="result").attributes
+    assert "data-keep" in browser.page.one("div", id="result").attributes
     assert actions(world).count(("payload.read", "done")) == 1
     browser.get(path)
     assert actions(world).count(("payload.read", "done")) == 2

@@ -81,6 +81,31 @@ def test_default_value_hides_only_a_missing_key(server: SdkServer) -> None:
         client.memory.get("key", default=1)
 
 
+def test_running_service_follows_the_command_in_its_error(
+    server: SdkServer, tmp_path: Path
+) -> None:
+    to, scope = (
+        server.named_agent("packer", *ACTIONS, project="*").client_id,
+        "agent:another:publish",
+    )
+    account = server.service(f"agent:{PROJECT}:publish")
+    remedy = f"restante service grant {account.client_id} {scope}"
+    arguments = ("--tenant", server.tenant, account.client_id, scope)
+    program = f"""
+        const error = await new Client().publish("packer", {{}}, {{ project: "another" }}).catch((e) => e);
+        if (!error.message.includes("{remedy}")) throw error;
+    """
+    run_node(account, tmp_path, program)
+    with account.client() as client:
+        with pytest.raises(InsufficientScope, match=remedy):
+            client.publish(to, {}, project="another")
+        server.command.text("service", "grant", *arguments)
+        client.publish(to, {}, project="another")
+        server.command.text("service", "revoke", *arguments)
+        with pytest.raises(InsufficientScope):
+            client.publish(to, {}, project="another")
+
+
 def test_agent_that_may_only_publish_needs_no_project(server: SdkServer) -> None:
     to = server.agent().client_id
     with server.agent("publish").client() as client:
