@@ -17,7 +17,7 @@ from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import pytest
-from flask import template_rendered
+from flask import Response, request, request_finished, template_rendered
 from jinja2 import Template
 from playwright.sync_api import Browser, Page
 from werkzeug.serving import make_server
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.timeout(900)
 
 _READ_FACTS = """() => [
   document.title,
-  document.querySelector("[data-poll-status]:not([hidden])")?.dataset.pollStatus,
+  document.querySelector("[data-poll-status]:not([hidden])")?.dataset.pollStatus ?? "not live",
   ...[...document.querySelectorAll("#main-nav, .crumbs, main")].flatMap((part) => part.innerText.split("\\n")),
   ...[...document.querySelectorAll("link, script, main :is(a, form, use)")].map((element) =>
     ["href", "src", "action"].map((name) => element.getAttribute(name)).join(" ")),
@@ -44,7 +44,12 @@ _READ_FACTS = """() => [
     (field) => [field.name, field.value, field.checked, field.disabled].join(" ")),
   `${document.querySelectorAll("canvas").length} charts`,
 ]"""
-_SEALED_TOKEN = re.compile(r"view=[^&\s]+")
+
+
+def cache_assets(_app: Any, response: Response) -> None:
+    """Save some thousand requests, with which the reloads would revalidate styles and scripts."""
+    if request.endpoint == "static":
+        response.headers["Cache-Control"] = "max-age=3600"
 
 
 @pytest.fixture
@@ -52,6 +57,9 @@ def server(tmp_path: Path) -> Iterator[SeededServer]:
     with seeded_world(f"sqlite:///{tmp_path}/live.db", tmp_path, poison=3) as seeded:
         seeded.ids["member_id"] = seeded.members[Role.OPERATOR].public_id
         seeded.ids["entry_id"] = latest_entry_id(seeded.world, TENANT)
+        # The first callback would be deleted with its agent.
+        seeded.ids["callback_id"] = seeded.ids["unwanted"]
+        request_finished.connect(cache_assets, seeded.world.app)
         port = urlsplit(seeded.url).port or 0
         http = make_server("127.0.0.1", port, seeded.world.app, threaded=True)
         Thread(target=http.serve_forever, daemon=True).start()
@@ -109,10 +117,6 @@ def open_live_pages(browser: Browser, server: SeededServer) -> list[Page]:
     return pages
 
 
-def read_facts(page: Page) -> list[str]:
-    return [_SEALED_TOKEN.sub("", line) for line in page.evaluate(_READ_FACTS)]
-
-
 def test_every_live_page_shows_the_same_facts_as_a_reload(
     browser: Browser, server: SeededServer
 ) -> None:
@@ -125,9 +129,9 @@ def test_every_live_page_shows_the_same_facts_as_a_reload(
         for page in pages:
             before = page.inner_text("main")
             assert poll(page), page.url
-            polled = read_facts(page)
+            polled = page.evaluate(_READ_FACTS)
             page.reload()
-            problems += unified_diff(polled, read_facts(page), page.url, change.__name__, n=0)
+            problems += unified_diff(polled, page.evaluate(_READ_FACTS), page.url, change.__name__, n=0)
             if page.inner_text("main") != before:
                 unchanged.discard(page.url)
     assert not problems, "\n".join(problems)
