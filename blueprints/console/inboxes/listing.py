@@ -146,7 +146,8 @@ def resume(session: Session, agent_id: str) -> Response:
 def disable(session: Session, agent_id: str) -> Response:
     """Disable the agent. Its tokens and streams end within a second, and its events are kept."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.DISABLED)
-    return _redirect_to_inbox(agent)
+    url = url_for("console.agent_settings.show", agent_id=agent.public_id, _anchor="access")
+    return redirect(url, 303)
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")

@@ -16,6 +16,7 @@ from tests.blueprints.console.support.html_checks import (
     check_style_size,
     parse_csp,
 )
+from tests.end_to_end.browser.pages import pages_of
 from tests.support.world import Caller, World
 
 PAGES = (
@@ -150,23 +151,30 @@ def test_root_redirects_signed_in_user_to_overview(world: World) -> None:
     assert Browser(world).get("/").status_code == 200
 
 
-def list_more(browser: Browser, path: str, nav_id: str) -> list[str]:
-    """Open a page, and return the links that one of its navigations has under "More"."""
+def list_more(browser: Browser, path: str) -> list[str]:
+    """Open a page, and return the links that its sidebar has under "More"."""
     browser.get(path)
-    return [link.text for link in browser.page.one("nav", id=nav_id).one("details").all("a")]
+    return [link.text for link in browser.page.one("nav", id="main-nav").one("details").all("a")]
 
 
 def test_sidebar_shows_a_feature_once_the_tenant_uses_it(world: World) -> None:
     browser = signed_in(world)
-    assert list_more(browser, "/overview", "main-nav") == ["Assignments", "Rooms", "Services"]
-    assert list_more(browser, "/rooms", "main-nav") == ["Assignments", "Services"]
+    assert list_more(browser, "/overview") == ["Assignments", "Rooms", "Services"]
+    assert list_more(browser, "/rooms") == ["Assignments", "Services"]
     world.service("acme", "billing", ["tenant:agents:read"])
-    assert list_more(browser, "/overview", "main-nav") == ["Assignments", "Rooms"]
+    assert list_more(browser, "/overview") == ["Assignments", "Rooms"]
 
 
-def test_agent_shows_a_tab_once_it_uses_the_feature(world: World, alice: Caller) -> None:
-    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}"
-    assert list_more(browser, path, "tabs") == ["A2A", "Memory", "Open streams"]
-    assert list_more(browser, f"{path}/a2a", "tabs") == ["Memory", "Open streams"]
-    browser.send(f"{path}/a2a/on")
-    assert list_more(browser, path, "tabs") == ["Memory", "Open streams"]
+def test_six_tabs_lead_to_all_pages_of_an_agent(world: World, alice: Caller) -> None:
+    browser, path = signed_in(world), f"/inboxes/{alice.id}"
+
+    def list_links(page: str) -> set[str]:
+        assert browser.get(page).status_code == 200
+        assert len(browser.page.one("nav", id="tabs").all("a")) == 6
+        return {a.attributes["href"] for nav in browser.page.all("nav") for a in nav.all("a")}
+
+    reached = {link for tab in list_links(path) if path in tab for link in list_links(tab)}
+    pages = {
+        page for page in pages_of(world.app, Role.OPERATOR, {"agent_id": alice.id}) if path in page
+    }
+    assert pages - reached <= {f"{path}/release"}  # A claimed event links to this form.

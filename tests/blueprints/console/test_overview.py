@@ -62,7 +62,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     links = [a.attributes["href"] for a in browser.page.all("a", **{"class": "button"})]
     for link in links:
         assert browser.get(link).status_code == 200, link
-    browser.get(f"/inboxes/{bob.id}")
+    browser.get(f"/inboxes/{bob.id}/settings")
     browser.send(f"/inboxes/{bob.id}/disable")
     browser.get("/overview")
     assert "bob may not claim its pending events" in alert_titles(browser)

@@ -12,7 +12,7 @@ from tests.support.world import World
 
 FORMS = (
     ("/projects", "", {"slug": "twice"}),
-    ("/services/new", "", {"name": "twice", "scope": "tenant:events:publish"}),
+    ("/services/new", "", {"name": "twice", "grant": "tenant:events:publish"}),
     ("/members/invite", "", {"email": "twice@example.com", "role": "operator"}),
     ("/members/{member_id}", "/sessions/{session_id}/end", {}),
     ("/members/{member_id}", "/recovery", {}),

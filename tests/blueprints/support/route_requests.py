@@ -208,6 +208,8 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ),
     ("GET", f"{AGENT}/grants"): NO_BODY,
     ("PUT", f"{AGENT}/grants"): with_body(grants=["agent:main:read"]),
+    ("GET", f"{SERVICE}/grants"): NO_BODY,
+    ("PUT", f"{SERVICE}/grants"): with_body(grants=["tenant:agents:read"]),
     **{
         ("POST", f"{AGENT}/{step}"): NO_BODY
         for step in ("disable", "enable", "pause", "remove", "resume")

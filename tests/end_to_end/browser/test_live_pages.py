@@ -37,7 +37,8 @@ pytestmark = pytest.mark.timeout(900)
 _READ_FACTS = """() => [
   document.title,
   document.querySelector("[data-poll-status]:not([hidden])")?.dataset.pollStatus ?? "not live",
-  ...[...document.querySelectorAll("#main-nav, .crumbs, main")].flatMap((part) => part.innerText.split("\\n")),
+  ...[...document.querySelectorAll("#main-nav, .crumbs, main")].flatMap((part) =>
+    part.innerText.split("\\n")),
   ...[...document.querySelectorAll("link, script, main :is(a, form, use)")].map((element) =>
     ["href", "src", "action"].map((name) => element.getAttribute(name)).join(" ")),
   ...[...document.querySelectorAll("main :is(input:not([name=form_key]), textarea, select, button)")].map(
@@ -131,7 +132,9 @@ def test_every_live_page_shows_the_same_facts_as_a_reload(
             assert poll(page), page.url
             polled = page.evaluate(_READ_FACTS)
             page.reload()
-            problems += unified_diff(polled, page.evaluate(_READ_FACTS), page.url, change.__name__, n=0)
+            problems += unified_diff(
+                polled, page.evaluate(_READ_FACTS), page.url, change.__name__, n=0
+            )
             if page.inner_text("main") != before:
                 unchanged.discard(page.url)
     assert not problems, "\n".join(problems)

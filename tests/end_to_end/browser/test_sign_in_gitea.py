@@ -98,7 +98,7 @@ def end_sudo_mode(served: LiveServer) -> None:
 
 def submit_service(page: Page, name: str) -> None:
     page.get_by_label("Name", exact=True).fill(name)
-    page.get_by_label("Project scopes").fill("agent:main:publish")
+    page.get_by_role("group", name="main", exact=True).get_by_label("publish").check()
     page.get_by_role("button", name="Create service").click()
 
 

@@ -125,7 +125,7 @@ def test_overview_reports_pending_and_suspended_callbacks(webhook: CallbackSetup
         return {words: leads for words, leads in steps.items() if "callback" in words}
 
     suspended = "/callbacks?state=suspended"
-    assert told() == {"1 callback is pending approval": "/callbacks?state=pending_approval"}
+    assert told() == {"1 callback is pending approval": f"/callbacks/{callback_id}"}
     asks = browser.page.one("ol", **{"class": "alerts"}).text
     assert "hooks.example.com for " in asks, "the alert names the agent and the host"
     assert "Oldest: " in asks

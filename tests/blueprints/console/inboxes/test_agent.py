@@ -182,8 +182,6 @@ def test_memory_lists_keys_and_shows_values_on_request(
         body = {"value": {"n": number, "secret": "plum"}}
         assert alice.call("PUT", f"A/memory/main/k{number:02}", json=body).status_code == 200
     alice.call("DELETE", "A/memory/main/k07")
-    open_tab(admin, alice, "grants")
-    assert "Memory" not in admin.page.one("nav", id="tabs").one("details").text
     text = open_tab(admin, alice, "memory")
     assert "plum" not in admin.answer.text
     keys = []

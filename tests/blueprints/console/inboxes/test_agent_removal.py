@@ -31,10 +31,9 @@ def test_removal_page_counts_what_is_affected(
     assign(bob, alice)
     alice.claim(limit=1)
     path = f"/inboxes/{alice.id}"
-    admin.get(path)
+    admin.get(f"{path}/settings")
     assert "Remove agent…" not in admin.page.text
-    admin.send(f"{path}/disable")
-    admin.get(path)
+    admin.submit(f"{path}/disable")
     (link,) = [a for a in admin.page.all("a") if a.text == "Remove agent…"]
     admin.get(link.attributes["href"])
     assert totals_by_label(admin) == {

@@ -190,25 +190,31 @@ def test_admin_can_pause_resume_disable_and_enable(
         ("pause", "agent.pause", "resume the inbox, which is paused"),
         ("resume", "agent.resume", "Pause inbox"),
         ("disable", "agent.disable", "enable the agent, which is disabled"),
-        ("enable", "agent.enable", "Disable agent"),
+        ("enable", "agent.enable", "Pause inbox"),
     ):
-        browser.get(path)
+        browser.get(f"{path}/settings")
         response = browser.send(f"{path}/{act}")
-        assert (response.status_code, response.headers["Location"]) == (303, f"{path}#actions")
+        place = "/settings#access" if act == "disable" else "#actions"
+        assert (response.status_code, response.headers["Location"]) == (303, path + place)
         assert actions(world)[-1] == (action, "done")
         browser.get(path)
         assert expected in browser.page.text, act
     assert len(alice.claim()) == 1
 
 
-def test_operator_cannot_pause_or_disable(world: World, alice: Caller) -> None:
-    browser = signed_in(world)
-    browser.get(f"/inboxes/{alice.id}")
-    assert not [b for b in browser.page.buttons() if b.startswith(("Pause", "Disable"))]
-    form = {"csrf": browser.token()}
-    for act in ACTIONS:
-        assert browser.post(f"/inboxes/{alice.id}/{act}", form).status_code == 403, act
-    assert not [a for a, _ in actions(world) if a.startswith("agent.") and a != "agent.create"]
+def test_operator_can_pause_and_resume_but_change_nothing_else(world: World, alice: Caller) -> None:
+    browser, path = signed_in(world), f"/inboxes/{alice.id}"
+    form = {"csrf": browser.token(), "agent": alice.id}
+    browser.get(f"{path}/settings")
+    assert "Disable" not in browser.page.text
+    browser.submit(f"{path}/pause")
+    browser.submit(f"{path}/resume")
+    for act in ("pause", "resume"):
+        assert browser.post(f"/inboxes/{act}", form).status_code == 303
+    for act in ("disable", "enable", "remove", "settings", "a2a/on"):
+        assert browser.post(f"{path}/{act}", form).status_code == 403, act
+    changes = [a for a, _ in actions(world) if a.startswith("agent.") and a != "agent.create"]
+    assert changes == ["agent.pause", "agent.resume"] * 2
 
 
 @pytest.mark.slow

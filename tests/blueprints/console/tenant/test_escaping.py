@@ -57,7 +57,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
     for number, text in enumerate(texts[:4]):
         see(f"project {number}", "/projects", slug=text)
         see(f"invite {number}", "/members/invite", email=text, role=text)
-        see(f"new {number}", "/services/new", name=text, more=text)
+        see(f"new {number}", "/services/new", name=text, grant=text)
         see(f"set {number}", "/settings", max_pending=text, allowed_origins=text)
         see(f"change {number}", "/projects/main", on_quarantine="skip", max_hops=text)
     return seen

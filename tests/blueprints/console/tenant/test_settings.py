@@ -88,9 +88,11 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     admin.get("/services")
     assert "No services yet" in admin.page.text
     admin.get("/services/new")
-    form = {**admin.page.form("/services/new"), "name": "ci", "more": "agent:main:read"}
+    form = {**admin.page.form("/services/new"), "name": "ci"}
     response = admin.post(
-        "/services/new", {**form, "scope": "tenant:events:publish"}, follow_redirects=True
+        "/services/new",
+        {**form, "grant": ["tenant:events:publish", "agent:main:read"]},
+        follow_redirects=True,
     )
     assert response.status_code == 200
     assert response.headers["Cache-Control"] == "no-store"
@@ -138,13 +140,13 @@ def test_a_service_is_disabled_enabled_and_removed(
 
 def test_invalid_service_input_returns_422(world: World, admin: Browser, ci: Caller) -> None:
     before = len(audit_entries(world))
-    form = {"csrf": admin.token(), "name": "new", "scope": "tenant:audit:read"}
+    form = {"csrf": admin.token(), "name": "new", "grant": "tenant:audit:read"}
     for changed, field in (
         ({"name": "ci"}, "name"),
         ({"name": ""}, "name"),
-        ({"scope": ""}, "scopes"),
-        ({"more": "agent:nowhere:read"}, "scopes"),
-        ({"more": "tenant:everything"}, "scopes"),
+        ({"grant": ""}, "scopes"),
+        ({"grant": "agent:nowhere:read"}, "scopes"),
+        ({"grant": "tenant:everything"}, "scopes"),
     ):
         response = admin.post("/services/new", {**form, **changed})
         assert response.status_code == 422, changed

@@ -106,6 +106,12 @@ def test_running_service_follows_the_command_in_its_error(
             client.publish(to, {}, project="another")
 
 
+def test_publish_command_names_its_recipients(server: SdkServer, tmp_path: Path) -> None:
+    sender, _ = (server.named_agent(name, *ACTIONS) for name in ("first", "second"))
+    output = sender.run("publish", "--to", "second", "--to", "first", "Hello", state=tmp_path)
+    assert [line.split()[2] for line in output.stdout.splitlines()[1:]] == ["second", "first"]
+
+
 def test_agent_that_may_only_publish_needs_no_project(server: SdkServer) -> None:
     to = server.agent().client_id
     with server.agent("publish").client() as client:
