@@ -70,11 +70,11 @@ def test_hover_and_zoom_survive_a_live_update(browser: Browser, server: SeededSe
         assert (shown, len(shown)) == (expected, 4)
         tooltip, url = chart.locator(".tooltip").inner_text(), page.url
 
-        table = chart.locator("table").element_handle()
+        read_at = chart.locator("table").get_attribute("data-now") or ""
         canvas = chart.locator("canvas").element_handle()
         agent = server.agents[AGENT]
         send(agent, publications(agent, "billing", "note", 1))
-        page.wait_for_function("table => !table.isConnected", arg=table)
+        expect(chart.locator("table")).not_to_have_attribute("data-now", read_at)
         assert canvas.evaluate("canvas => canvas.isConnected")
         expect(page.locator("canvas")).to_have_count(CHARTS)
         expect(chart.locator(".tooltip")).to_have_text(tooltip, use_inner_text=True)

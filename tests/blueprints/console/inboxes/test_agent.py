@@ -36,9 +36,9 @@ TABS = (
 def open_tab(browser: Browser, agent: Caller, name: str) -> str:
     """Open a tab, check that it is marked as current, and return the page text."""
     assert browser.get(f"/inboxes/{agent.id}/{name}").status_code == 200
-    tabs = browser.page.one("nav", **{"class": "tabs"}).all("a")
-    current = [a.attributes["href"] for a in tabs if a.attributes.get("aria-current") == "page"]
-    assert current == [f"/inboxes/{agent.id}/{name}"]
+    tabs = browser.page.one("main").all("a")
+    current = {a.attributes["href"] for a in tabs if a.attributes.get("aria-current") == "page"}
+    assert current == {f"/inboxes/{agent.id}/{name}"}
     check_markup(browser.page)
     check_style_size(browser.page)
     return str(browser.page.text)
