@@ -40,6 +40,9 @@ def add_activity(server: SeededServer) -> None:
     agent.claim(limit=1, lease_seconds=600)
     settings = {"description": "Checks invoices", "max_claims_per_hour": 500, "a2a": True}
     for response in (
+        server.agents["route-planner"].post(
+            f"A/inbox/{ids['event_id']}/reject", {"claim_generation": 1, "reason": "No route"}
+        ),
         manager.post("admin/projects", {"slug": "archive"}),
         manager.call("PATCH", "admin/projects/dispatch", json={"keep_payload_seconds": 0}),
         manager.call("PATCH", f"admin/agents/{agent.id}", json=settings),
@@ -64,7 +67,6 @@ def end_everything(server: SeededServer) -> None:
     submit("/questions/{question_id}", decision="accept")
     submit("/assignments/{assignment_id}/cancel")
     submit("/events/{failed_event_id}/cancel")
-    submit("/events/{event_id}/cancel")
     submit("/jobs/{job_id}/dismiss")
     submit("/callbacks/{callback_id}/reject")
     submit("/callbacks/{unverified_callback}/reject")

@@ -182,7 +182,7 @@ def test_quarantined_event_shows_its_error_once_with_trace_and_payload(
     assert "DE02" in browser.page.text
     poll_url = browser.page.one("div", id="poll").attributes["hx-get"]
     browser.get(poll_url, headers={"HX-Request": "true", "HX-Trigger": "poll"})
-    assert "hx-swap-oob" not in browser.page.one("section", id="payload").attributes
+    assert "data-keep" in browser.page.one("section", id="payload").attributes
     assert actions(world).count(("payload.read", "done")) == 1
     set_redacted_paths(world, "/iban")
     browser.get(path)

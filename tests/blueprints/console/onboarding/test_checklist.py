@@ -7,8 +7,8 @@ from sqlalchemy import delete, update
 
 from restante.models.inbox import Inbox, InboxEvent
 from restante.models.members import Role
-from restante.notifications.presence import Activity, write_presence
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.presence import save_presence
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
@@ -35,13 +35,10 @@ def test_checklist_follows_the_setup_and_stays_away(world: World, admin: Browser
     assert "2 of 4" in read_checklist(admin)
     agent.publish(agent)
     agent.get("A/inbox/stats")
-    seen = world.state.presence.take()
-    run(
-        lambda s: write_presence(s, seen)
-    )  # `restante doctor` also uses the agent without claiming.
+    save_presence(world)  # `restante doctor` also uses the agent without claiming.
     assert "2 of 4" in read_checklist(admin)
     (event,) = agent.claim()
-    run(lambda s: write_presence(s, seen, Activity.CLAIM))
+    save_presence(world)
     assert "3 of 4" in read_checklist(admin)
     agent.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1})
     assert read_checklist(admin) == ""
