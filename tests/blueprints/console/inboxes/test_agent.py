@@ -255,7 +255,8 @@ def test_member_can_view_tabs_but_not_change_credentials(world: World, alice: Ca
         open_tab(browser, alice, name)
     open_tab(browser, alice, "credentials")
     assert "Only a tenant admin can create or revoke credentials." in browser.page.text
-    assert not [f for f in browser.page.all("form") if alice.id in f.attributes.get("action", "")]
+    targets = [form.attributes.get("action", "") for form in browser.page.all("form")]
+    assert [target for target in targets if alice.id in target] == [f"/inboxes/{alice.id}/pause"]
     form = {"csrf": browser.token()}
     for act in ("secret", "key", f"{unknown_id('key')}/revoke"):
         response = browser.post(f"/inboxes/{alice.id}/credentials/{act}", form)
