@@ -55,7 +55,7 @@ def test_roles_have_expected_permissions() -> None:
             Permission.AUDIT_READ,
         ),
         *(Permission.EVENTS_REDRIVE, Permission.EVENTS_DISCARD, Permission.EVENTS_CANCEL),
-        *(Permission.GRANTS_READ, Permission.QUARANTINE_READ),
+        *(Permission.GRANTS_READ, Permission.QUARANTINE_READ, Permission.INBOXES_PAUSE),
     }
     assert of[Role.PLATFORM_ADMIN] == {
         *(
