@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import func, insert, select
+from sqlalchemy import func, insert, select, update
 
 from restante.ids import Prefix, encode_id
 from restante.inbox.leasing.settle import Ack
 from restante.inbox.state.timers import run_due
 from restante.lifecycle import State
+from restante.models.accounts import Client
 from restante.models.inbox import ClaimRecord
 from restante.reporting.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
@@ -157,7 +158,9 @@ def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -
 def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
     database: TestDatabase, tenant: Tenant
 ) -> None:
-    first = tenant.agent(name="fullest")
+    first = tenant.agent()
+    rename = update(Client).filter_by(principal_id=first.id).values(name="fullest")
+    database.run(lambda session: session.execute(rename))
     agents = [first, *(tenant.agent() for _ in range(TOP_INBOXES + 2))]
     first.publish_many([first.publication(recipients=tuple(a.id for a in agents))])
     first.publish()
