@@ -116,7 +116,8 @@ def test_snippets_complete_a_test_event(
         pytest.skip(f"The snippets need {', '.join(programs)}.")
     create_agent(server, page, f"{client}-{signed}", signed=signed)
     run_snippets(client)
-    expect(page.locator("#connection h2")).to_have_text("Connected")
+    presence = "Last seen" if client == "curl" else "Connected"  # The curl snippet opens no stream.
+    expect(page.locator("#connection h2")).to_contain_text(presence)
     expect(page.locator(".guides")).to_contain_text("RESTANTE_CLIENT_SECRET=rst_")
     complete_test_event(page)
 

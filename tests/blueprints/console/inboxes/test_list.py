@@ -93,7 +93,7 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     browser = signed_in(world)
     browser.get("/inboxes?state=active")
     assert set(sort_headers(browser)) == {
-        *("Agent", "Pending", "Oldest pending", "In progress", "Quarantined", "Last seen")
+        *("Agent", "Pending", "Oldest pending", "In progress", "Quarantined", "Status")
     }
     assert sort_headers(browser)["Pending"] == ("descending", "/inboxes?state=active&order=back")
     assert row_headings(browser) == ["bob", "alice", "carol"], "the fullest first"
@@ -106,11 +106,11 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
         ("Pending", "descending"),
         ("Oldest pending", "descending"),
         ("Quarantined", "descending"),
-        ("Last seen", "ascending"),  # carol has never been seen.
+        ("Status", "ascending"),  # carol has never been seen.
     ):
         browser.get(sort_headers(browser)[title][1])
         assert {t: how for t, (how, _) in sort_headers(browser).items() if how} == {title: falls}
-        assert row_headings(browser)[0] == "bob" or title == "Last seen"
+        assert row_headings(browser)[0] == "bob" or title == "Status"
         assert row_headings(browser)[-1] == "carol"
         assert browser.page.one("summary", id="chip-state").text == "Status Active"
         browser.get(sort_headers(browser)[title][1])

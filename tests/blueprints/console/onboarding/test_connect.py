@@ -51,7 +51,7 @@ def test_status_is_polled_until_an_mcp_client_connects(
     world.state.database.run(lambda s: write_presence(s, world.state.presence.take()))
     admin.get(path)
     status = admin.page.one("div", id="connection")
-    assert status.one("h2").text == "Connected"
+    assert status.one("h2").text.startswith("Last seen")
     assert admin.page.one("div", id="poll").attributes["hx-trigger"] == "every 5s"
 
 
