@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,6 +16,7 @@ from tests.end_to_end.acceptance.github_bodies import BodiesUnavailable, bodies
 from tests.end_to_end.acceptance.github_demo import deliver
 from tests.end_to_end.acceptance.seeds import new_seed, say
 from tests.end_to_end.acceptance.system import system
+from tests.simulations.run_folder import run_folder
 from tests.support.databases import postgres
 from tests.support.programs.unavailable import Unavailable
 
@@ -48,8 +48,8 @@ ACCEPTANCES: dict[str, Callable[..., None]] = {
 def run(name: str, backend: str) -> None:
     """Run one scenario in a temporary directory. May raise Unavailable."""
     say(f"Running the {name} scenario on {backend}.")
-    with tempfile.TemporaryDirectory(prefix=f"restante-{name}-") as folder:
-        ACCEPTANCES[name](backend, seed=new_seed(), folder=Path(folder))
+    with run_folder(name) as folder:
+        ACCEPTANCES[name](backend, seed=new_seed(), folder=folder)
 
 
 def main() -> None:

@@ -1,14 +1,11 @@
-"""Report a run that aborted before it could be checked, and keep its logs."""
+"""Tell a run that aborted before it could be checked from one that found a violation."""
 
 from __future__ import annotations
 
-import shutil
 import sys
-import tempfile
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 from tests.end_to_end.acceptance.seeds import say
 from tests.support.programs.unavailable import Unavailable
@@ -18,29 +15,13 @@ ABORTED = 3
 
 
 @contextmanager
-def folder_of_run(keep: Path | None) -> Iterator[Path]:
-    """Yield `keep` or a temporary directory. On an error, report it and exit."""
-    with tempfile.TemporaryDirectory(prefix="restante-chaos-") as temporary:
-        try:
-            yield keep or Path(temporary)
-        except Unavailable as error:
-            say(f"Cannot run this test. {error}")
-            sys.exit(ABORTED)
-        except Exception as error:  # noqa: BLE001 - whatever it was, it is no verdict
-            say(
-                f"The run was aborted before the guarantees were checked. {type(error).__name__}: "
-                f"{error}"
-            )
-            for note in getattr(error, "__notes__", ()):
-                say(note)
-            kept = keep or _logs_of(Path(temporary))
-            (kept / "traceback.txt").write_text(traceback.format_exc())
-            say(f"The logs, request history and traceback are in {kept}")
-            sys.exit(ABORTED)
-
-
-def _logs_of(folder: Path) -> Path:
-    """Copy the logs to a lasting directory, without the large database files."""
-    kept = Path(tempfile.mkdtemp(prefix="restante-chaos-aborted-"))
-    shutil.copytree(folder, kept, ignore=shutil.ignore_patterns("data*"), dirs_exist_ok=True)
-    return kept
+def exit_if_aborted() -> Iterator[None]:
+    """Report an exception in the block, and exit with `ABORTED`."""
+    try:
+        yield
+    except Unavailable as error:
+        say(f"Cannot run this test. {error}")
+        sys.exit(ABORTED)
+    except Exception:  # noqa: BLE001 - No exception says whether the guarantees hold.
+        say(f"The run was aborted before the guarantees were checked.\n{traceback.format_exc()}")
+        sys.exit(ABORTED)

@@ -33,14 +33,17 @@ def begin_again_with_mounts() -> None:
 
 @contextmanager
 def small(folder: Path) -> Iterator[None]:
-    """An empty file system of SMALL_MIB at this folder."""
+    """Mount an empty file system of SMALL_MIB at this folder. Its files stay there afterwards."""
     folder.mkdir(parents=True)
     options = f"size={SMALL_MIB}m,mode=700"
     run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", folder], failing="mounting a small tmpfs")
     try:
         yield
     finally:
+        copy = folder.with_suffix(".copy")
+        run(["cp", "-a", folder, copy], failing="copying the database from the tmpfs")
         run(["umount", "--lazy", folder], failing="unmounting the tmpfs")
+        copy.replace(folder)
 
 
 @contextmanager

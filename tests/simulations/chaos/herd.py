@@ -12,7 +12,6 @@ import json
 import random
 import re
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Sequence
@@ -33,6 +32,7 @@ from restante.models.inbox import Inbox
 from restante.permissions.scopes import parse_scope
 from restante.storage.transaction import Database
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
+from tests.simulations.run_folder import run_folder
 from tests.support.databases.servers import start
 from tests.support.factories import enroll_tenant
 from tests.support.processes import raise_open_file_limit
@@ -233,18 +233,23 @@ def main(argv: Sequence[str] | None = None) -> None:
     say(f"Testing a restart with {args.agents} connected agents on {args.backend} (seed {seed}).")
     raise_open_file_limit(args.agents)
     try:
-        with tempfile.TemporaryDirectory(prefix="restante-herd-") as folder, ExitStack() as stack:
-            server = start(args.backend, Path(folder) / args.backend, durable=False)
+        with run_folder("herd") as folder, ExitStack() as stack:
+            server = start(args.backend, folder / args.backend, durable=False)
             stack.callback(server.kill)
             url = server.create_database("restante")
             RestanteCommand(url).upgrade()
-            served = UnforkedServer(url, log=Path(folder) / "serve.log", workers=2)
+            served = UnforkedServer(url, log=folder / "serve.log", workers=2)
             stack.enter_context(served)
             agents = add_agent(served.database, served.url, args.agents)
             herd = Herd(served.port, agents, random.Random(seed))
             found = asyncio.run(stampede(herd, served))
+            _report(herd, found)
+            sys.exit(1 if found else 0)
     except Unavailable as error:
         sys.exit(f"Cannot run the reconnection test. {error}")
+
+
+def _report(herd: Herd, found: Sequence[str]) -> None:
     say(
         f"Responses by status (0 is a failed connection): {dict(sorted(herd.statuses.items()))}\n"
         f"Reconnect messages received: {herd.goodbyes.total()}"
@@ -252,7 +257,6 @@ def main(argv: Sequence[str] | None = None) -> None:
     say(f"Violations: {len(found)}")
     for one in found:
         say(f"  {one}")
-    sys.exit(1 if found else 0)
 
 
 if __name__ == "__main__":

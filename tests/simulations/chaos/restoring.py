@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from typing import Any
 
 from tests.end_to_end.acceptance.seeds import say
 from tests.simulations.chaos.restored_features import drill_features
+from tests.simulations.run_folder import run_folder
 from tests.support.databases.servers import start
 from tests.support.deployment import Deployment
 from tests.support.programs.unavailable import Unavailable
@@ -192,8 +192,8 @@ def main() -> None:
     say(f"Testing a restore from backup on {args.backend}.")
     try:
         for run in (drill, drill_full_tenant):
-            with tempfile.TemporaryDirectory(prefix="restante-restore-") as folder:
-                run(args.backend, Path(folder))
+            with run_folder("restore") as folder:
+                run(args.backend, folder)
     except Unavailable as error:
         sys.exit(f"Cannot run the restore drill. {error}")
     say(

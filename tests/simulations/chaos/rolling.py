@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
-from pathlib import Path
 
 from restante.storage.engine import make_engine
 from restante_server import migrate
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.simulations.chaos.run import Report, run_faults
 from tests.simulations.chaos.system import ChaosWorkload, SystemUnderTest, system
+from tests.simulations.run_folder import run_folder
 from tests.support.databases.schemas import write_next_release
 from tests.support.programs.unavailable import Unavailable
 
@@ -58,17 +57,17 @@ def main(argv: Sequence[str] | None = None) -> None:
     say(f"Testing a schema upgrade and a rolling restart on {args.backend} (seed {seed}).")
     try:
         with (
-            tempfile.TemporaryDirectory(prefix="restante-rolling-") as folder,
+            run_folder("rolling") as folder,
             system(
-                args.backend, Path(folder), seed=seed, workload=ChaosWorkload(), web_nodes=2
+                args.backend, folder, seed=seed, workload=ChaosWorkload(), web_nodes=2
             ) as deployment,
         ):
             report = roll(deployment, args.seconds)
+            for line in report.lines():
+                say(line)
+            sys.exit(1 if report.found else 0)
     except Unavailable as error:
         sys.exit(f"Cannot run the upgrade drill. {error}")
-    for line in report.lines():
-        say(line)
-    sys.exit(1 if report.found else 0)
 
 
 if __name__ == "__main__":

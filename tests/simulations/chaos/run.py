@@ -22,7 +22,7 @@ from sqlalchemy.exc import DBAPIError
 
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.simulations.chaos import clocks
-from tests.simulations.chaos.aborted_runs import ABORTED, folder_of_run
+from tests.simulations.chaos.aborted_runs import ABORTED, exit_if_aborted
 from tests.simulations.chaos.checker import Violation, violations
 from tests.simulations.chaos.claims import count_resumptions
 from tests.simulations.chaos.disk import begin_again_with_mounts
@@ -38,6 +38,7 @@ from tests.simulations.chaos.faults import (
 from tests.simulations.chaos.history import Call
 from tests.simulations.chaos.producer import BAD_WEBHOOK_ATTEMPTS
 from tests.simulations.chaos.system import ChaosWorkload, SystemUnderTest, system
+from tests.simulations.run_folder import run_folder
 from tests.support.programs.unavailable import Unavailable
 from tests.support.waiting import WaitTimeout, wait_until
 
@@ -331,7 +332,9 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
         help="an option for the database server, as in --server-option=--name=value (repeatable)",
     )
     parser.add_argument(
-        "--keep", type=Path, help="keep the logs and request history in this folder"
+        "--keep",
+        type=Path,
+        help="keep the database and the logs in this folder, even if the run passes",
     )
     args = parser.parse_args(argv)
     if args.only_failover and args.backend not in REPLICATED_BACKENDS:
@@ -365,29 +368,34 @@ def choose_machine_options(backend: str, seed: int) -> dict[str, Any]:
 def main(argv: Sequence[str] | None = None) -> None:
     args = arguments(argv)
     seed = drawn_seed() if args.seed is None else args.seed
-    report = Report([], [], 0) if args.only_failover else _run_fault_phase(args, seed)
-    if args.backend in REPLICATED_BACKENDS and not args.fault:
-        report.found += _run_failover_phase(args, seed)
-    sys.exit(1 if report.found else ABORTED if report.unfinished else 0)
+    # This may execute the program again, so it comes before the folder is created.
+    machine = {} if args.only_failover else choose_machine_options(args.backend, seed)
+    with exit_if_aborted(), run_folder("chaos", args.keep) as folder:
+        report = (
+            Report([], [], 0)
+            if args.only_failover
+            else _run_fault_phase(args, seed, folder, machine)
+        )
+        if args.backend in REPLICATED_BACKENDS and not args.fault:
+            report.found += _run_failover_phase(args, seed, folder / "failover")
+        sys.exit(1 if report.found else ABORTED if report.unfinished else 0)
 
 
-def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
-    more = choose_machine_options(args.backend, seed)
+def _run_fault_phase(
+    args: argparse.Namespace, seed: int, folder: Path, machine: dict[str, Any]
+) -> Report:
     length = f"{args.times} faults" if args.times else f"at least {args.seconds:.0f} s"
     say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
-    with (
-        folder_of_run(args.keep) as folder,
-        system(
-            args.backend,
-            folder,
-            seed=seed,
-            workload=ChaosWorkload(),
-            broken=args.broken,
-            options=args.server_option,
-            **more,
-        ) as deployment,
-    ):
-        on_disk = ON_SMALL_DISKS if "small_disk" in more else {}
+    with system(
+        args.backend,
+        folder,
+        seed=seed,
+        workload=ChaosWorkload(),
+        broken=args.broken,
+        options=args.server_option,
+        **machine,
+    ) as deployment:
+        on_disk = ON_SMALL_DISKS if "small_disk" in machine else {}
         names = args.fault or [*FAULTS_BY_BACKEND[args.backend], *on_disk]
         report = run_faults(
             deployment,
@@ -405,14 +413,11 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
     return report
 
 
-def _run_failover_phase(args: argparse.Namespace, seed: int) -> list[Violation]:
+def _run_failover_phase(args: argparse.Namespace, seed: int, folder: Path) -> list[Violation]:
     say(f"Testing failovers to an asynchronous replica on {args.backend} (seed {seed}).")
     rounds = 1 + int(args.seconds // SECONDS_PER_FAILOVER_ROUND)
-    with folder_of_run(args.keep) as folder:
-        (folder / "failover").mkdir(parents=True)
-        found = run_failovers(
-            args.backend, folder / "failover", seed=seed, rounds=rounds, broken=args.broken
-        )
+    folder.mkdir()
+    found = run_failovers(args.backend, folder, seed=seed, rounds=rounds, broken=args.broken)
     say(f"Violations in failovers: {_format_counts(Counter(v.rule for v in found))}")
     for violation in found[:SHOWN]:
         say(f"  {violation.rule}: {violation.detail}")

@@ -14,9 +14,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
-from tests.simulations.chaos.aborted_runs import folder_of_run
+from tests.simulations.chaos.aborted_runs import exit_if_aborted
 from tests.simulations.chaos.run import check_run
 from tests.simulations.chaos.system import ChaosWorkload, system
+from tests.simulations.run_folder import run_folder
 
 WORKLOAD = ChaosWorkload(
     connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1, webhooks=0
@@ -43,13 +44,16 @@ def main(argv: Sequence[str] | None = None) -> None:
         help="an option for the database server, as in --server-option=--name=value (repeatable)",
     )
     parser.add_argument(
-        "--keep", type=Path, help="keep the logs and request history in this folder"
+        "--keep",
+        type=Path,
+        help="keep the database and the logs in this folder, even if the run passes",
     )
     args = parser.parse_args(argv)
     seed = drawn_seed() if args.seed is None else args.seed
     say(f"Running the stress test on {args.backend} for {args.seconds:.0f} s (seed {seed}).")
     with (
-        folder_of_run(args.keep) as folder,
+        exit_if_aborted(),
+        run_folder("stress", args.keep) as folder,
         system(
             args.backend,
             folder,
@@ -64,9 +68,9 @@ def main(argv: Sequence[str] | None = None) -> None:
             installation.assert_clients_running()
             time.sleep(1)
         report = check_run(installation, faults=[])
-    for line in report.lines():
-        say(line)
-    sys.exit(1 if report.found else 0)
+        for line in report.lines():
+            say(line)
+        sys.exit(1 if report.found else 0)
 
 
 if __name__ == "__main__":

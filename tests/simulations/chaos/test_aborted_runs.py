@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulations.chaos.aborted_runs import folder_of_run
+from tests.simulations.chaos.aborted_runs import exit_if_aborted
+from tests.simulations.run_folder import run_folder
 from tests.support.waiting import WaitTimeout
 
 
 def break_off() -> None:
-    with folder_of_run(None) as folder:
+    with exit_if_aborted(), run_folder("chaos") as folder:
         (folder / "data").mkdir()
         (folder / "server.log").write_text("no majority")
         error = WaitTimeout("a primary")
@@ -28,7 +29,7 @@ def test_aborted_run_reports_cause_and_keeps_logs(
         break_off()
     assert ended.value.code == 3
     (kept,) = tmp_path.iterdir()
-    assert {file.name for file in kept.iterdir()} == {"server.log", "traceback.txt"}
+    assert {file.name for file in kept.iterdir()} == {"server.log", "data"}
     said = "".join(capfd.readouterr())
     assert "a primary\nm1 has ended" in said
     assert str(kept) in said

@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import random
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ from tests.simulations.fuzz import raw_http
 from tests.simulations.fuzz.campaign import Campaign
 from tests.simulations.fuzz.targets import Targets
 from tests.simulations.fuzz.transports import HTTPTransport
+from tests.simulations.run_folder import run_folder
 from tests.support.databases.servers import start
 from tests.support.ports import free_port
 from tests.support.programs.unavailable import Unavailable
@@ -160,8 +160,8 @@ def main() -> None:
     say(f"Fuzzing the server on {args.backend} for {args.seconds:.0f} s (seed {seed}).")
     try:
         with (
-            tempfile.TemporaryDirectory(prefix="restante-fuzz-") as folder,
-            start_server(args.backend, Path(folder), seed) as fuzz,
+            run_folder("fuzz") as folder,
+            start_server(args.backend, folder, seed) as fuzz,
             ExitStack() as stack,
         ):
             sys.exit(_run(fuzz, args.seconds, args.variants, stack))

@@ -10,9 +10,11 @@ import argparse
 import sys
 import time
 from collections import Counter
+from contextlib import ExitStack
 
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.simulations.model.search import search
+from tests.simulations.run_folder import run_folder
 from tests.support.databases.per_worker import TestDatabase, create_with_tables
 from tests.support.databases.session import KINDS, ServersOfRun
 
@@ -25,16 +27,16 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=60, help="time to search (default: 60)")
     parser.add_argument("--seed", type=int, help="seed of the first round (default: random)")
     args = parser.parse_args()
-    servers = ServersOfRun()
-    try:
+    with run_folder("model") as folder, ExitStack() as stack:
+        servers = ServersOfRun(folder)
         servers.start([args.backend])
+        for server in servers.running:
+            stack.callback(server.stop)  # Killing it would lose its last commits.
         if servers.left_out:
             sys.exit(f"Cannot run the model test. {servers.left_out[args.backend]}")
-        url, engine = create_with_tables(args.backend, "restante_model", servers.folder)
+        url, engine = create_with_tables(args.backend, "restante_model", folder)
         seed = drawn_seed() if args.seed is None else args.seed
         _run(TestDatabase(args.backend, url, engine), args.seconds, seed)
-    finally:
-        servers.end()
 
 
 def _run(database: TestDatabase, seconds: float, seed: int) -> None:

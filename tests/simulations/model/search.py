@@ -71,6 +71,7 @@ class Failure:
             ):
                 pass
         self._remove_calls(1)
+        self._try(0, 0)  # This leaves the database as the short sequence fails on it.
 
     def _remove_calls(self, size: int) -> None:
         for end in range(len(self.sequence) - 1, 0, -size):
