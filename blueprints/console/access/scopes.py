@@ -33,7 +33,7 @@ AGENTS_PER_PAGE = 15
 ENTRIES_PER_PAGE = 50
 MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
-_WITHDRAWN, _GIVEN, _WHY = "removed: ", "added: ", "reason: "
+_WITHDRAWN, _GIVEN, _REASON = "removed: ", "added: ", "reason: "
 
 
 @blueprint.get("/scopes")
@@ -155,7 +155,7 @@ def _render_preview(session: Session, error: FormError | None = None) -> Respons
         effects=describe_effects(session, tenant_id, client.id, before=before, after=after),
         added=sorted(map(str, added)),
         removed=sorted(map(str, removed)),
-        reason=request.form.get("why", "")[:MAX_ECHOED_LENGTH],
+        reason=request.form.get("audit_reason", "")[:MAX_ECHOED_LENGTH],
         max_reason_length=grants.MAX_REASON_LENGTH,
     )
 
@@ -169,7 +169,9 @@ def _read_changes(session: Session) -> tuple[Client, frozenset[Scope], frozenset
     kind = PrincipalKind.SERVICE if decode_id(Prefix.SERVICE, client_id) else PrincipalKind.AGENT
     client = load_live_client(session, kind, client_id)
     current = grants.get_grants(session, client.id)
-    selected, displayed = (parse_scopes(request.form.getlist(name)) for name in ("grant", "had"))
+    selected, displayed = (
+        parse_scopes(request.form.getlist(name)) for name in ("grant", "previous_grant")
+    )
     return client, selected - displayed - current, (displayed - selected) & current
 
 
@@ -183,7 +185,7 @@ class GrantChange:
     request_id: str | None
     withdrawn: list[str] = field(default_factory=list)
     given: list[str] = field(default_factory=list)
-    why: str = ""
+    reason: str = ""
     other: str = ""
 
     @property
@@ -206,8 +208,8 @@ def group_grant_changes(entries: Iterable[AuditEntry]) -> list[GrantChange]:
             changes.append(GrantChange(entry.at, entry.target or "", actor, entry.request_id))
         last = changes[-1]
         # The member's own text comes last, and must not be parsed as a change.
-        listed, _, why = f"; {entry.reason or ''}".partition(f"; {_WHY}")
-        last.why = why or last.why
+        listed, _, reason = f"; {entry.reason or ''}".partition(f"; {_REASON}")
+        last.reason = reason or last.reason
         for part in listed.split("; "):
             if part.startswith(_WITHDRAWN):
                 last.withdrawn = [*part.removeprefix(_WITHDRAWN).split(", "), *last.withdrawn]

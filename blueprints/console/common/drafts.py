@@ -21,15 +21,15 @@ BULK_FORMS = {
 """The endpoint of each bulk action's form. The forms share their input."""
 _SAVABLE_FIELDS = frozenset(
     {
-        *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
+        *("audit_reason", "name", "email", "role", "scope", "unsigned", "step", "form_key"),
         *("change", "agent", "grant", "shown", "project", "preset"),
-        *("new_project", "capabilities", "next", "requested", "client", "had"),
+        *("new_project", "capabilities", "next", "requested", "client", "previous_grant"),
     }
 )
 """Fields that hold no secret. A form with any other field is not saved and must be typed again."""
 _BULK_DRAFT = "/quarantine"
 """The `action` that marks a draft as the input of a bulk form."""
-_BULK_FIELDS = frozenset({"why", "way", "force"})
+_BULK_FIELDS = frozenset({"audit_reason", "rollout", "force"})
 
 
 def save_form(

@@ -47,7 +47,7 @@ SELECTION_FIELDS = ("event", "selected", "all", "counted")
 """
 _VALUE_LABELS = {"since": TIME_RANGES, "quarantine_reason": REASON_LABELS}
 _LIST_FIELDS = ("page", "selected", "view")
-_FORM_FIELDS = ("csrf", "why", FORM_KEY_FIELD, BACK_FIELD)
+_FORM_FIELDS = ("csrf", "audit_reason", FORM_KEY_FIELD, BACK_FIELD)
 
 
 @dataclass(frozen=True, slots=True)

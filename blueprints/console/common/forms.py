@@ -134,7 +134,7 @@ def _form_key() -> str:
 
 def read_typed_reason() -> str:
     """Return the text of the reason field, which may be empty."""
-    return request.form.get("why", "").strip()
+    return request.form.get("audit_reason", "").strip()
 
 
 def read_reason() -> str:

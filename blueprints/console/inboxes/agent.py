@@ -236,7 +236,7 @@ def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason and the typed name."""
     agent = load_inbox(session, agent_id).agent
     if error := check_reason(MAX_REMOVAL_REASON_LENGTH):
-        return _render_removal(session, agent_id, FormError(error, field="why"))
+        return _render_removal(session, agent_id, FormError(error, field="audit_reason"))
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one
         error = "The name does not match. Type the agent's name exactly as shown."
         return _render_removal(session, agent_id, FormError(error, field="typed"))
@@ -265,7 +265,7 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         grants=len(get_grants(session, inbox.agent.id)),
         credentials=len(credentials.items),
         callbacks=len(callbacks.items),
-        reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
+        reason=request.form.get("audit_reason", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
     )
 

@@ -55,7 +55,7 @@ def start() -> Response:
     if selection.errors:
         return _render_form(selection)
     if message := forms.check_reason():
-        return _render_form(selection, forms.FormError(errors={"why": message}))
+        return _render_form(selection, forms.FormError(errors={"audit_reason": message}))
     try:
         job_request = _build_request(selection, forms.read_reason())
     except InvalidFilter as invalid:
@@ -107,7 +107,7 @@ def _render_form(selection: EventSelection, error: forms.FormError | None = None
             preview=preview,
             inboxes=inboxes,
             names=load_names(session, [agent_id for agent_id, _ in inboxes]),
-            reason=request.form.get("why", "")[: forms.MAX_REASON_LENGTH],
+            reason=request.form.get("audit_reason", "")[: forms.MAX_REASON_LENGTH],
             max_reason_length=forms.MAX_REASON_LENGTH,
             max_filter_length=MAX_VALUE_LENGTH,
         )

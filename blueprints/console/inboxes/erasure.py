@@ -70,7 +70,7 @@ def erase_agent(session: Session, agent_id: str) -> Response:
 
 def _check_reason() -> dict[str, str]:
     message = check_reason(MAX_REASON_LENGTH)
-    return {"why": message} if message else {}
+    return {"audit_reason": message} if message else {}
 
 
 def _render_event_form(session: Session, event_id: str, error: FormError | None = None) -> Response:

@@ -51,7 +51,9 @@ def release(session: Session, agent_id: str) -> Response:
         raise _invalid(agent, "Select at least one lease.")
     if len(reason) > forms.MAX_REASON_LENGTH:
         error = f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters."
-        return _render_form(session, agent, request.form, forms.FormError(errors={"why": error}))
+        return _render_form(
+            session, agent, request.form, forms.FormError(errors={"audit_reason": error})
+        )
     if (stored := forms.previous_result(session)) is not None:
         count = int(stored)
     else:
@@ -118,7 +120,7 @@ def _render_form(
         labels=load_labels(session, current_user.admin, [lease.event_id for lease in leases]),
         has_more=len(leases) > MAX_LEASES,
         ended=len(generations) - len(leases) if generations else 0,
-        reason=fields.get("why", "")[: forms.MAX_REASON_LENGTH],
+        reason=fields.get("audit_reason", "")[: forms.MAX_REASON_LENGTH],
         max_reason_length=forms.MAX_REASON_LENGTH,
     )
 

@@ -33,10 +33,9 @@ LINK_REJECTED = (
     "again. Open a recovery link or a link for another device instead of pasting it."
 )
 EDITABLE_FIELDS = {
-    "why": "Reason (saved in the audit log)",
+    "audit_reason": "Reason (saved in the audit log)",
     "name": "Name",
     "email": "Email",
-    "more": "Project scopes",
 }
 """The labels of the saved fields that can still be edited before the form is submitted."""
 

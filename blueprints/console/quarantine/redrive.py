@@ -39,7 +39,7 @@ SELECTION_CHANGED = (
     "The matching events changed after the dry run, so the job was not started. "
     "Review the new counts and submit again."
 )
-_OWN_FIELDS = ("draft", "fault", "field", "force", "matched", "to", "total", "typed", "way")
+_OWN_FIELDS = ("draft", "fault", "field", "force", "matched", "to", "total", "typed", "rollout")
 """The fields of the form and of its draft that select no events."""
 INVALID_REASON = (
     f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters. Nothing was changed."
@@ -110,8 +110,8 @@ def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue
         action=action,
         selection=selection,
         dry_run=dry_run,
-        reason=draft.get("why", "")[: forms.MAX_REASON_LENGTH],
-        way="now" if draft.get("way") == "now" else "first",
+        reason=draft.get("audit_reason", "")[: forms.MAX_REASON_LENGTH],
+        rollout="now" if draft.get("rollout") == "now" else "canary",
         cause=causes[0] if causes and "failure_signature" in selection.fields else None,
         causes=causes,
         first_event=first,
@@ -182,7 +182,7 @@ def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
     if form.get("to") in drafts.BULK_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
-        return _show_error(session, action, INVALID_REASON, "why")
+        return _show_error(session, action, INVALID_REASON, "audit_reason")
     force = action is BulkAction.REDRIVE and form.get("force") == "yes"
     expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
@@ -199,7 +199,7 @@ def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
         chosen=_read_selection(session, form).target,
         reason=forms.read_reason(),
         force=force,
-        canary=form.get("way") != "now",
+        canary=form.get("rollout") != "now",
         expected=-1 if expected is None else expected,
     )
     try:

@@ -122,12 +122,12 @@ def test_stale_scope_form_keeps_newer_grants(
 ) -> None:
     path = f"/inboxes/{alice.id}/grants"
     first_tab.get(path)
-    shown = [e.attributes["value"] for e in first_tab.page.all("input", name="had")]
+    shown = [e.attributes["value"] for e in first_tab.page.all("input", name="previous_grant")]
     assert "agent:main:claim" in shown
     form = {
         "csrf": first_tab.token(),
         "client": alice.id,
-        "had": [item for item in shown if item != "agent:main:claim"],
+        "previous_grant": [item for item in shown if item != "agent:main:claim"],
         "grant": [item for item in shown if item != "agent:main:claim"] + ["agent:other:read"],
     }
     # Another admin granted claim after the form loaded. The form must not withdraw it.

@@ -28,11 +28,11 @@ def test_recount_keeps_the_input(world: World, alice: Caller, bob: Caller) -> No
     assert read_totals(browser)["Events to redrive"] == "1"
     quarantine_events(alice, bob, "y")
     assert "Refresh counts" in browser.page.buttons()
-    switch_action(browser, REDRIVE, "redrive", why="it is euros", way="now")
+    switch_action(browser, REDRIVE, "redrive", audit_reason="it is euros", rollout="now")
     assert read_totals(browser)["Events to redrive"] == "2"
     form = browser.page.form(REDRIVE)
-    kept = {name: form[name] for name in ("why", "way", "recipient")}
-    assert kept == {"why": "it is euros", "way": "now", "recipient": "alice"}
+    kept = {name: form[name] for name in ("audit_reason", "rollout", "recipient")}
+    assert kept == {"audit_reason": "it is euros", "rollout": "now", "recipient": "alice"}
     check_markup(browser.page)
     browser.send(REDRIVE)
     assert browser.answer.headers["Location"].startswith("/jobs/job_")
@@ -43,12 +43,12 @@ def test_switching_action_keeps_the_input(world: World, alice: Caller, bob: Call
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?event={event}")
     check_markup(browser.page)
-    switch_action(browser, REDRIVE, "discard", why="hopeless", way="now")
+    switch_action(browser, REDRIVE, "discard", audit_reason="hopeless", rollout="now")
     assert browser.heading == "Discard 1 event"
-    assert browser.page.form(DISCARD)["why"] == "hopeless"
+    assert browser.page.form(DISCARD)["audit_reason"] == "hopeless"
     switch_action(browser, DISCARD, "redrive")
     form = browser.page.form(REDRIVE)
-    assert (form["why"], form["way"], form["event"]) == ("hopeless", "now", event)
+    assert (form["audit_reason"], form["rollout"], form["event"]) == ("hopeless", "now", event)
 
 
 def test_rejected_form_has_a_private_expiring_get_url(
@@ -57,7 +57,7 @@ def test_rejected_form_has_a_private_expiring_get_url(
     quarantine_events(alice, bob, "x", "y")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, total="0", why="EUR")
+    browser.send(REDRIVE, total="0", audit_reason="EUR")
     location = browser.answer.headers["Location"]
     assert "EUR" not in location
     browser.follow()
@@ -66,19 +66,19 @@ def test_rejected_form_has_a_private_expiring_get_url(
     browser.get("/quarantine")
     browser.get(location)  # back
     assert read_totals(browser)["Events to redrive"] == "2", "only the counted events"
-    assert browser.page.form(REDRIVE)["why"] == "EUR"
+    assert browser.page.form(REDRIVE)["audit_reason"] == "EUR"
     other = signed_in(world, email="b@example.com")
     other.get(location)
-    assert other.page.form(REDRIVE)["why"] == "", "a draft is private to its session"
+    assert other.page.form(REDRIVE)["audit_reason"] == "", "a draft is private to its session"
     for bogus in ("x", "00", "é", "0" * 32):
         browser.get(f"{REDRIVE}?all=yes&draft={bogus}")
         assert browser.answer.status_code == 200
-        assert browser.page.form(REDRIVE)["why"] == ""
+        assert browser.page.form(REDRIVE)["audit_reason"] == ""
     world.pass_time(DRAFT_LIFETIME.total_seconds() - 60)
     browser.get("/account")  # Keep the session alive.
     world.pass_time(61)
     browser.get(location)
-    assert browser.page.form(REDRIVE)["why"] == ""
+    assert browser.page.form(REDRIVE)["audit_reason"] == ""
 
 
 @pytest.mark.slow
@@ -89,7 +89,7 @@ def test_unknown_switch_target_is_treated_as_a_submit(
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{DISCARD}?all=yes")
-    browser.send(DISCARD, to=to, why="w")
+    browser.send(DISCARD, to=to, audit_reason="w")
     browser.follow()
     message = browser.page.one("div", role="alert").text
     assert "does not match the number" in message, "it is handled as a submit without the count"
@@ -103,7 +103,7 @@ def test_drafts_per_session_are_limited(world: World) -> None:
     def kept(number: int) -> str:
         who = database.run(lambda s: resume_session(s, token))
         assert who is not None
-        draft = Draft("/x", None, (("why", str(number)),))
+        draft = Draft("/x", None, (("audit_reason", str(number)),))
         return database.run(lambda s: save_draft(s, who, draft))
 
     ids = [kept(number) for number in range(MAX_DRAFTS + 1)]
@@ -112,5 +112,5 @@ def test_drafts_per_session_are_limited(world: World) -> None:
     found = database.run(lambda s: [read_draft(s, who, item) for item in ids])
     assert [item and item.fields for item in found] == [
         None,
-        *(((("why", str(number)),)) for number in range(1, MAX_DRAFTS + 1)),
+        *(((("audit_reason", str(number)),)) for number in range(1, MAX_DRAFTS + 1)),
     ]

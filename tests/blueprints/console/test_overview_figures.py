@@ -39,7 +39,7 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
         "bob is offline and has pending events",
     ]
     browser.get(f"/inboxes/{bob.id}/remove")
-    browser.send(f"/inboxes/{bob.id}/remove", why="gone", typed="bob")
+    browser.send(f"/inboxes/{bob.id}/remove", audit_reason="gone", typed="bob")
     assert browser.answer.status_code == 303
     browser.get("/overview")
     assert alert_titles(browser) == []

@@ -20,6 +20,8 @@ def test_only_member_needs_no_reason(
     if not is_alone:
         add_colleague(world)
     browser.get(f"{REDRIVE}?all=yes")
-    assert ("required" not in browser.page.one("textarea", id="why").attributes) is is_alone
-    browser.send(REDRIVE, why="")
+    assert (
+        "required" not in browser.page.one("textarea", id="audit_reason").attributes
+    ) is is_alone
+    browser.send(REDRIVE, audit_reason="")
     assert any(NO_REASON in (entry.reason or "") for entry in audit_entries(world)) is is_alone

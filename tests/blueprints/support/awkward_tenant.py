@@ -265,7 +265,12 @@ class AwkwardTenant:
             if "search" in route.rule:
                 yield f"{route} for marks", partial(get, query_string={"q": build_marks(190)})
             return
-        fields = {"all": "yes", "why": "a test", "project": "main", "key": self._home.ids.key}
+        fields = {
+            "all": "yes",
+            "audit_reason": "a test",
+            "project": "main",
+            "key": self._home.ids.key,
+        }
         yield str(route), partial(self._submit, role, route.url, **fields)
 
     def _build_api_request(self, route: RouteCase) -> Request:

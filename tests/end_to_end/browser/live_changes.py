@@ -16,7 +16,7 @@ from tests.support.world import verbs
 def _sign_in(server: SeededServer) -> Callable[..., None]:
     """Return a function that submits a form as the admin. Its path can name seeded IDs in braces."""
     admin = signed_in(server.world, server.members[Role.TENANT_ADMIN])
-    common = {"csrf": admin.token(), "why": "agreed"}
+    common = {"csrf": admin.token(), "audit_reason": "agreed"}
 
     def submit(path: str, **fields: str) -> None:
         response = admin.post(path.format(**server.ids), common | fields)

@@ -54,8 +54,8 @@ def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Cal
 
 @pytest.mark.parametrize("padding", [0, 450], ids=["one entry", "two entries"])
 def test_reason_cannot_add_a_scope_to_the_history(setup: ScopeSetup, padding: int) -> None:
-    why = "x" * padding + "; added: agent:other:read"
-    setup.sends(APPLY, "-agent:main:claim", why=why)
+    audit_reason = "x" * padding + "; added: agent:other:read"
+    setup.sends(APPLY, "-agent:main:claim", audit_reason=audit_reason)
     setup.admin.get("/scopes/history")
     assert "Removed in main: claim" in setup.admin.page.text
     assert "Added in other" not in setup.admin.page.text
@@ -76,10 +76,10 @@ def test_repeated_submission_is_not_a_conflict(setup: ScopeSetup) -> None:
     assert [setup.sends(APPLY, change).status_code for _ in range(2)] == [303, 303]
 
 
-@pytest.mark.parametrize("why", ["", "  ", "x" * 481])
-def test_changes_without_valid_reason_return_422(setup: ScopeSetup, why: str) -> None:
+@pytest.mark.parametrize("audit_reason", ["", "  ", "x" * 481])
+def test_changes_without_valid_reason_return_422(setup: ScopeSetup, audit_reason: str) -> None:
     add_colleague(setup.world)
-    response = setup.sends(APPLY, "-agent:main:claim", why=why)
+    response = setup.sends(APPLY, "-agent:main:claim", audit_reason=audit_reason)
     assert response.status_code == 422
     assert "Enter a reason" in setup.admin.page.text
     assert "agent:main:claim" in setup.held()
@@ -122,7 +122,12 @@ def test_member_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
     other.get(f"/inboxes/{setup.agent.id}/grants")
     assert "Only a tenant admin can change scopes." in other.page.text
     assert all("disabled" in box.attributes for box in other.page.all("input", name="grant"))
-    form = {"csrf": other.token(), "client": setup.agent.id, "had": "agent:main:claim", "why": "x"}
+    form = {
+        "csrf": other.token(),
+        "client": setup.agent.id,
+        "previous_grant": "agent:main:claim",
+        "audit_reason": "x",
+    }
     for path in (PREVIEW, APPLY):
         assert other.post(path, form).status_code == 403
     assert "agent:main:claim" in setup.held()
@@ -135,7 +140,12 @@ def test_agents_of_other_tenants_return_404(setup: ScopeSetup) -> None:
     for agent in (setup.agent.id, unknown_id("agt")):
         assert rival.get(f"/inboxes/{agent}/grants").status_code == 404
         for path in (PREVIEW, APPLY):
-            form = {"csrf": rival.token(), "client": agent, "had": "agent:main:claim", "why": "x"}
+            form = {
+                "csrf": rival.token(),
+                "client": agent,
+                "previous_grant": "agent:main:claim",
+                "audit_reason": "x",
+            }
             assert rival.post(path, form).status_code == 404, path
     rival.get("/scopes")
     assert "laptop" not in rival.page.text

@@ -81,7 +81,7 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     data = {
         "csrf": setup.admin.token(),
         "client": setup.agent.id,
-        "had": ticked,
+        "previous_grant": ticked,
         "grant": ["agent:main:read", "agent:main:publish", "agent:other:publish"],
     }
     assert setup.admin.post(PREVIEW, data).status_code == 200  # type: ignore[arg-type]  # repeated field
@@ -89,7 +89,7 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     assert setup.admin.heading == "2 changes, not applied yet"
     assert "agent:main:claim removed" in setup.admin.page.text
     form = setup.admin.page.form("/scopes/apply")
-    assert (form["had"], form["grant"]) == ("agent:main:claim", "agent:other:publish")
+    assert (form["previous_grant"], form["grant"]) == ("agent:main:claim", "agent:other:publish")
     assert len(audit_entries(setup.world)) == before
     assert "agent:main:claim" in setup.held()
 

@@ -36,9 +36,13 @@ def test_editor_changes_a_services_scopes_and_audits_it(world: World) -> None:
     admin = signed_in(world, role=Role.TENANT_ADMIN)
     admin.get(f"/services/{service.id}")
     assert list_checked(admin) == ["agent:main:read", "tenant:audit:read"]
-    form = {"client": service.id, "had": "tenant:audit:read", "grant": "agent:other:publish"}
+    form = {
+        "client": service.id,
+        "previous_grant": "tenant:audit:read",
+        "grant": "agent:other:publish",
+    }
     assert "2 changes, not applied yet" in admin.post(PREVIEW, form | {"csrf": admin.token()}).text
-    admin.get(admin.send(APPLY, why="moved").location)
+    admin.get(admin.send(APPLY, audit_reason="moved").location)
     assert list_checked(admin) == ["agent:main:read", "agent:other:publish"]
     reason = "removed: tenant:audit:read; added: agent:other:publish; reason: moved"
     assert (service.id, reason) in [(entry.target, entry.reason) for entry in audit_entries(world)]

@@ -119,7 +119,7 @@ def test_mixed_failures_name_only_the_latest_status(webhook: CallbackSetup) -> N
 def test_resumed_callback_is_not_healthy_until_it_delivers(webhook: CallbackSetup) -> None:
     callback_id = webhook.approve_new()
     add_attempts(webhook.world, callback_id, 204, 502)
-    webhook.does(callback_id, "suspend", why="Maintenance")
+    webhook.does(callback_id, "suspend", audit_reason="Maintenance")
     assert read_health_line(webhook, callback_id) == "Suspended: Maintenance."
     webhook.does(callback_id, "resume")
     assert read_health_line(webhook, callback_id).startswith("Resumed:")

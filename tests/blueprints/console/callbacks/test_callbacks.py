@@ -101,7 +101,7 @@ def test_admin_can_approve_suspend_resume_and_reject(webhook: CallbackSetup) -> 
         here = f"/callbacks/{callback_id}/"
         if step != "reject":
             assert f"{here}{step}" in forms
-        response = webhook.does(callback_id, step, why=f"because of {step}")
+        response = webhook.does(callback_id, step, audit_reason=f"because of {step}")
         assert (response.status_code, response.headers["Location"]) == (
             303,
             f"/callbacks/{callback_id}",
@@ -140,11 +140,13 @@ def test_overview_reports_pending_and_suspended_callbacks(webhook: CallbackSetup
     assert f"/callbacks/{callback_id}" in links(browser, "/callbacks/")
 
 
-@pytest.mark.parametrize("why", ["", "   ", "x" * 501])
-def test_decision_without_valid_reason_returns_422(webhook: CallbackSetup, why: str) -> None:
+@pytest.mark.parametrize("audit_reason", ["", "   ", "x" * 501])
+def test_decision_without_valid_reason_returns_422(
+    webhook: CallbackSetup, audit_reason: str
+) -> None:
     add_colleague(webhook.world)
     callback_id = registered(webhook.agent)
-    response = webhook.does(callback_id, "approve", why=why)
+    response = webhook.does(callback_id, "approve", audit_reason=audit_reason)
     assert response.status_code == 422
     assert "Enter a reason" in webhook.admin.page.text
     assert webhook.row(callback_id).status == "pending_approval"
@@ -156,10 +158,10 @@ def test_conflicting_decision_returns_409_with_explanation(webhook: CallbackSetu
     assert "Another callback" not in webhook.page(second)
     assert webhook.does(first, "approve").status_code == 303
     assert "Another callback already delivers" in webhook.page(second)
-    response = webhook.does(second, "approve", why="the other one")
+    response = webhook.does(second, "approve", audit_reason="the other one")
     assert response.status_code == 409
     assert "already delivers this agent" in webhook.admin.page.text
-    assert webhook.admin.page.one("textarea", id="why").raw.strip() == "the other one"
+    assert webhook.admin.page.one("textarea", id="audit_reason").raw.strip() == "the other one"
     assert webhook.row(second).status == "pending_approval"
     assert webhook.does(second, "resume").status_code == 409
     assert webhook.does(first, "suspend").status_code == 303
@@ -274,7 +276,7 @@ def test_decisions_require_recent_authentication(webhook: CallbackSetup) -> None
     assert "Approve callback" in webhook.admin.page.buttons()
     for step in ("approve", "resume", "challenge", "secret"):
         response = webhook.admin.post(
-            f"/callbacks/{callback_id}/{step}", {"csrf": token, "why": "agreed"}
+            f"/callbacks/{callback_id}/{step}", {"csrf": token, "audit_reason": "agreed"}
         )
         assert response.headers["Location"].startswith("/sign-in/again"), step
     assert webhook.row(callback_id).status == "pending_approval"
@@ -282,7 +284,7 @@ def test_decisions_require_recent_authentication(webhook: CallbackSetup) -> None
 
 def test_suspending_and_rejecting_need_no_recent_authentication(webhook: CallbackSetup) -> None:
     callback_id = registered(webhook.agent)
-    form = {"csrf": webhook.admin.token(), "why": "agreed"}
+    form = {"csrf": webhook.admin.token(), "audit_reason": "agreed"}
     webhook.admin.post(f"/callbacks/{callback_id}/approve", form)
     webhook.world.pass_time(601)
     for step, status in (("suspend", "suspended"), ("reject", "rejected")):
@@ -296,7 +298,7 @@ def test_member_can_view_but_not_change_callbacks(webhook: CallbackSetup) -> Non
     other.get(f"/callbacks/{callback_id}")
     assert "Only a tenant admin can manage this callback." in other.page.text
     assert not [f for f in other.page.all("form") if callback_id in f.attributes.get("action", "")]
-    form = {"csrf": other.token(), "why": "agreed"}
+    form = {"csrf": other.token(), "audit_reason": "agreed"}
     for step in STEPS:
         assert other.post(f"/callbacks/{callback_id}/{step}", form).status_code == 403, step
     assert webhook.row(callback_id).status == "pending_approval"
@@ -306,7 +308,7 @@ def test_callbacks_of_other_tenants_return_404(webhook: CallbackSetup) -> None:
     one = registered(webhook.agent)
     webhook.world.tenant("rival", "main")
     rival = signed_in(webhook.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
-    form = {"csrf": rival.token(), "why": "agreed"}
+    form = {"csrf": rival.token(), "audit_reason": "agreed"}
     sent = len(webhook.outside.receiver.requests)
     for callback_id in (one, unknown_id("cb"), "x"):
         assert rival.get(f"/callbacks/{callback_id}").status_code == 404
@@ -322,7 +324,7 @@ def test_callbacks_of_other_tenants_return_404(webhook: CallbackSetup) -> None:
 
 def test_untrusted_text_is_escaped(webhook: CallbackSetup) -> None:
     callback_id = registered(webhook.agent, url="https://hooks.example.com/%3Cscript%3E?x=1")
-    webhook.does(callback_id, "reject", why="<script>alert(1)</script> \u202eevil")
+    webhook.does(callback_id, "reject", audit_reason="<script>alert(1)</script> \u202eevil")
     webhook.page(callback_id)
     assert not [s for s in webhook.admin.page.all("script") if s.text]
     assert "\\u202eevil" in webhook.admin.page.text

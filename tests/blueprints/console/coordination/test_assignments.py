@@ -110,9 +110,9 @@ def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bo
     path = f"/assignments/{assignment['assignment_id']}"
     browser = signed_in(world)
     browser.get(path)
-    browser.send(f"{path}/cancel", why=" ")
+    browser.send(f"{path}/cancel", audit_reason=" ")
     assert (browser.answer.status_code, read(bob, assignment)["state"]) == (422, "assigned")
-    browser.send(f"{path}/cancel", why="ordered twice")
+    browser.send(f"{path}/cancel", audit_reason="ordered twice")
     assert browser.answer.headers["Location"] == path
     assert (read(bob, assignment)["state"], alice.claim()) == ("cancelled", [])
     entry = audit_entries(world)[-1]
@@ -123,7 +123,7 @@ def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bo
     )
     browser.get(path)
     assert "Cancel assignment…" not in browser.answer.text
-    form = {"csrf": browser.token(), "why": "again"}
+    form = {"csrf": browser.token(), "audit_reason": "again"}
     assert browser.post(f"{path}/cancel", form).location == path
     world.state.database.run(lambda s: s.execute(update(Assignment).values(state="completed")))
     assert browser.post(f"{path}/cancel", form).status_code == 409
@@ -139,7 +139,7 @@ def test_cancelling_claimed_work_asks_the_agent_to_stop(
     browser = signed_in(world)
     browser.get(path)
     assert "alice will be asked to stop. If it acknowledges the event," in browser.page.text
-    browser.send(f"{path}/cancel", why="enough")
+    browser.send(f"{path}/cancel", audit_reason="enough")
     browser.get(path)
     assert "The agent was asked to stop. Reason: enough." in browser.page.text
     renewed = alice.post(
@@ -161,7 +161,7 @@ def test_assignments_of_other_tenants_return_404(
         list_assignment_ids(rival) == list_assignment_ids(rival, "/assignments?agent=alice") == []
     )
     assert rival.page.all("b", **{"class": "assignments"}) == []
-    form = {"csrf": rival.token(), "why": "theirs"}
+    form = {"csrf": rival.token(), "audit_reason": "theirs"}
     for named in (assignment_id, nobody, unknown_id("asg"), "x"):
         results = rival.get("/search", query_string={"q": named})
         assert (results.status_code, 'href="/assignments/' in results.text) == (200, False)

@@ -59,9 +59,9 @@ def test_name_with_double_space_is_confirmed_as_displayed(world: World, admin: B
     agent = world.agent("acme", "a  b", verbs("main"))
     path = f"/inboxes/{agent.id}/remove"
     admin.get(path)
-    admin.send(path, why="gone", typed="ab")
+    admin.send(path, audit_reason="gone", typed="ab")
     assert admin.answer.status_code == 422
-    admin.send(path, why="gone", typed="a b")
+    admin.send(path, audit_reason="gone", typed="a b")
     assert admin.answer.status_code == 303
 
 
@@ -73,16 +73,16 @@ def test_removal_needs_reason_and_name_and_blocks_publishing(
     path = f"/inboxes/{alice.id}/remove"
     admin.get(path)
     assert "To stop the agent temporarily, disable it instead." in admin.page.text
-    for why, typed, expected in (
+    for audit_reason, typed, expected in (
         ("", "alice", "Enter a reason"),
         ("x" * 301, "alice", "Enter a reason"),
         ("replaced", "alic", "The name does not match"),
     ):
-        admin.send(path, why=why, typed=typed)
+        admin.send(path, audit_reason=audit_reason, typed=typed)
         assert admin.answer.status_code == 422
         assert expected in admin.page.one("div", role="alert").text
     assert alice.get("A/inbox").status_code == 200
-    admin.send(path, why="replaced by alice-2", typed="alice")
+    admin.send(path, audit_reason="replaced by alice-2", typed="alice")
     assert admin.answer.headers["Location"] == f"/inboxes/{alice.id}"
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target, entry.reason) == (
@@ -100,7 +100,7 @@ def test_removal_needs_reason_and_name_and_blocks_publishing(
         "nobody can send to it",
     )
     assert admin.get(path).status_code == 404
-    form = {"csrf": admin.token(), "why": "again", "typed": "alice"}
+    form = {"csrf": admin.token(), "audit_reason": "again", "typed": "alice"}
     admin.post(path, form)
     assert len([item for item in audit_entries(world) if item.action == "agent.remove"]) == 1
 
@@ -110,7 +110,7 @@ def test_removal_is_denied_to_other_tenants_and_members(
 ) -> None:
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
-    form = {"csrf": rival.token(), "why": "mine", "typed": "alice"}
+    form = {"csrf": rival.token(), "audit_reason": "mine", "typed": "alice"}
     for named in (alice.id, unknown_id("agt"), "x"):
         assert rival.get(f"/inboxes/{named}/remove").status_code == 404
         assert rival.post(f"/inboxes/{named}/remove", form).status_code == 404

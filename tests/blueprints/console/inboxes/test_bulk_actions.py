@@ -15,7 +15,7 @@ from tests.support.world import Caller, World, verbs
 
 def start_cancel(browser: Browser, **fields: Any) -> None:
     """Submit the dry run that the browser shows, and run the job."""
-    form = browser.page.form("/events/cancel", -1) | {"why": "Obsolete", **fields}
+    form = browser.page.form("/events/cancel", -1) | {"audit_reason": "Obsolete", **fields}
     assert browser.post("/events/cancel", form).status_code == 303
     run_bulk_jobs(browser.world)
 
@@ -94,7 +94,7 @@ def test_filter_that_cannot_be_applied_cancels_nothing(
     browser = signed_in(world)
     assert browser.get(f"/events/cancel?recipient=alice&{query}").status_code in (200, 422)
     assert "Cancel 1 event" not in browser.page.buttons()
-    body = f"csrf={browser.token()}&why=x&recipient=alice&{query}"
+    body = f"csrf={browser.token()}&audit_reason=x&recipient=alice&{query}"
     browser.ask(
         "POST", "/events/cancel", data=body, content_type="application/x-www-form-urlencoded"
     )

@@ -19,18 +19,21 @@ def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
     path = f"/events/{bob.publish(alice, payload={'text': MARKER})[0]['event_id']}"
     member = signed_in(world)
     assert "Erase…" not in member.get(path).text
-    assert member.post(f"{path}/erase", {"csrf": member.token(), "why": "x"}).status_code == 403
+    assert (
+        member.post(f"{path}/erase", {"csrf": member.token(), "audit_reason": "x"}).status_code
+        == 403
+    )
     stale = signed_in(world, role=Role.TENANT_ADMIN, email="stale@example.com")
     world.pass_time(20 * 60)
-    sent = stale.post(f"{path}/erase", {"csrf": stale.token(), "why": "x"})
+    sent = stale.post(f"{path}/erase", {"csrf": stale.token(), "audit_reason": "x"})
     assert sent.headers["Location"].startswith("/sign-in/again")
     assert find_marker(world.state.database, MARKER)
 
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
     assert "Erase…" in admin.get(path).text
     assert "The title, payload" in admin.get(f"{path}/erase").text
-    assert admin.send(f"{path}/erase", why=" ").status_code == 422
-    assert admin.send(f"{path}/erase", why="Request 4711").headers["Location"] == path
+    assert admin.send(f"{path}/erase", audit_reason=" ").status_code == 422
+    assert admin.send(f"{path}/erase", audit_reason="Request 4711").headers["Location"] == path
     assert "This event was erased." in admin.follow().text
     assert not find_marker(world.state.database, MARKER)
 
@@ -38,7 +41,7 @@ def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
 def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) -> None:
     agent, _, service = fill_every_column(world, "acme", MARKER)
     path, admin = f"/inboxes/{agent.id}", signed_in(world, role=Role.TENANT_ADMIN)
-    form = {"csrf": admin.token(), "why": "Request 4711", "typed": "agent"}
+    form = {"csrf": admin.token(), "audit_reason": "Request 4711", "typed": "agent"}
     reveal = {"csrf": form["csrf"], "of": "main", "shown": MARKER}
     assert MARKER in admin.post(f"{path}/memory", reveal).text
     assert admin.post(f"{path}/erase", form).status_code == 409
@@ -70,15 +73,18 @@ def test_bulk_cancel_shows_a_preview_and_starts_one_job(
     bob.publish(alice, delay_seconds=60)
     member = signed_in(world)
     assert "/events/cancel?recipient=alice" in member.get(f"/inboxes/{alice.id}").text
-    assert member.post("/events/cancel", {"csrf": member.token(), "why": "x"}).status_code == 422
+    assert (
+        member.post("/events/cancel", {"csrf": member.token(), "audit_reason": "x"}).status_code
+        == 422
+    )
     assert "No project in this tenant" in member.get("/events/cancel?project=typo").text
-    typo = {"csrf": member.token(), "why": "x", "producer": "typo"}
+    typo = {"csrf": member.token(), "audit_reason": "x", "producer": "typo"}
     assert member.post("/events/cancel", typo).status_code == 422
     member.get("/events/cancel?recipient=alice")
     assert "Cancel 2 events" in member.page.buttons()
     form = member.page.form("/events/cancel", 1)
     assert member.post("/events/cancel", form).status_code == 422
-    clicks = [member.post("/events/cancel", form | {"why": "Obsolete"}) for _ in range(2)]
+    clicks = [member.post("/events/cancel", form | {"audit_reason": "Obsolete"}) for _ in range(2)]
     assert clicks[0].headers["Location"] == clicks[1].headers["Location"]
     run_bulk_jobs(world)
     assert "2 of 2" in member.follow().text

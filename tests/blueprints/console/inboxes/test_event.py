@@ -123,7 +123,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     assert ("added", '+  "n": 2') in lines
     browser.send(path, step="go")
     assert (browser.answer.status_code, "Enter a reason" in browser.page.text) == (422, True)
-    form = {**browser.page.form(path), "step": "go", "why": "a slip of the producer"}
+    form = {**browser.page.form(path), "step": "go", "audit_reason": "a slip of the producer"}
     location = browser.post(path, form).headers["Location"]
     assert browser.post(path, form).headers["Location"] == location
     (claimed,) = alice.claim()
@@ -220,7 +220,7 @@ def test_events_of_other_tenants_return_404(world: World, alice: Caller, bob: Ca
         assert rival.get(f"/events/{named}").status_code == 404
         assert rival.heading == "Page not found"
         for part in ("payload", "raw", "amend"):
-            form = {"csrf": rival.token(), "step": "go", "payload": "{}", "why": "w"}
+            form = {"csrf": rival.token(), "step": "go", "payload": "{}", "audit_reason": "w"}
             assert rival.post(f"/events/{named}/{part}", form).status_code == 404, (named, part)
     for q in (event, alice.id, "alice"):
         assert "No results for" in rival.get("/search", query_string={"q": q}).text, q
@@ -251,7 +251,7 @@ def test_amend_marks_coarse_diff_and_skips_invalid_json(
     many = '{"a": [\n' + "1,\n" * 5_000
     browser.send(path, step="check", payload=many + "1]}")
     assert "Too many lines differ" in browser.page.text
-    browser.send(path, step="check", payload=many, why="a reason")
+    browser.send(path, step="check", payload=many, audit_reason="a reason")
     assert browser.answer.status_code == 422
     assert browser.page.all("ol", **{"class": "diff"}) == []
     assert "The payload is unchanged" not in browser.page.text
@@ -265,12 +265,12 @@ def test_event_that_expired_through_retention_is_republished_once(
     browser = signed_in(world)
     browser.get(path)
     assert "Republish event" not in browser.page.buttons()
-    form = {"csrf": browser.token(), "why": "The agent is back."}
+    form = {"csrf": browser.token(), "audit_reason": "The agent is back."}
     assert browser.post(f"{path}/republish", form).status_code == 409
     expire_by_retention(world, alice)
     browser.get(path)
     assert "expired at the end of the retention period" in browser.page.one("div", id="banner").text
-    assert browser.send(f"{path}/republish", why=" ").status_code == 422
+    assert browser.send(f"{path}/republish", audit_reason=" ").status_code == 422
     clicks = [browser.post(f"{path}/republish", form) for _ in range(2)]
     (copy,) = alice.claim()
     assert [click.headers["Location"] for click in clicks] == [f"/events/{copy['event_id']}"] * 2
@@ -314,7 +314,7 @@ def test_republish_form_says_whether_the_deadline_is_kept(
     for event in events:
         browser.get(f"/events/{event}")
         forms.append(browser.page.one("form", action=f"/events/{event}/republish").text)
-        browser.send(f"/events/{event}/republish", why="The agent is back.")
+        browser.send(f"/events/{event}/republish", audit_reason="The agent is back.")
     assert "deadline" not in forms[0]
     assert "has the same deadline" in forms[1]
     assert "will have no deadline" in forms[2]

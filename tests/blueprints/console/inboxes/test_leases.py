@@ -23,7 +23,7 @@ def test_lease_is_released_once_from_the_event_page(
     browser.get(f"/events/{event['event_id']}")
     follow_link(browser, "Release lease…")
     assert "the work may run twice" in browser.page.text
-    form = browser.page.form(action) | {"why": "The laptop crashed"}
+    form = browser.page.form(action) | {"audit_reason": "The laptop crashed"}
     assert browser.post(action, form).status_code == 303
     assert len(alice.claim()) == 1
     assert browser.post(action, form).status_code == 303
@@ -83,7 +83,9 @@ def test_invalid_release_form_keeps_the_lease(world: World, alice: Caller, bob: 
     browser, action = signed_in(world), f"/inboxes/{alice.id}/release"
     browser.get(action)
     form = browser.page.form(action)
-    assert "Enter a reason of up to" in browser.post(action, form | {"why": "x" * 5_000}).text
+    assert (
+        "Enter a reason of up to" in browser.post(action, form | {"audit_reason": "x" * 5_000}).text
+    )
     del form["lease"]
     assert "Select at least one lease" in browser.post(action, form).text
     assert alice.get(f"A/inbox/{event['event_id']}").json["status"] == "claimed"

@@ -78,7 +78,7 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
     assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
     assert "Ask a tenant admin to amend" in browser.page.text
     for step in ("", "check", "go"):
-        form = {"csrf": browser.token(), "step": step, "payload": "{}", "why": "w"}
+        form = {"csrf": browser.token(), "step": step, "payload": "{}", "audit_reason": "w"}
         assert browser.post(f"/events/{event}/amend", form).status_code == 403
         assert "Ask a tenant admin to amend" in browser.page.text
         assert not browser.page.all("textarea")
@@ -130,13 +130,13 @@ def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: C
     for item in (waits, later):
         path = f"/events/{item['event_id']}"
         browser.get(path)
-        browser.send(f"{path}/cancel", why="")
+        browser.send(f"{path}/cancel", audit_reason="")
         assert browser.answer.status_code == 422
-        browser.send(f"{path}/cancel", why="ordered twice")
+        browser.send(f"{path}/cancel", audit_reason="ordered twice")
         assert browser.answer.headers["Location"] == path
         assert actions(world)[-1] == ("event.cancel", "done")
         assert alice.get(f"A/inbox/{item['event_id']}").json["status"] == "cancelled"
-        form = {"csrf": browser.token(), "why": "again"}
+        form = {"csrf": browser.token(), "audit_reason": "again"}
         assert browser.post(f"{path}/cancel", form).location == path
     done = bob.publish(alice)[0]["event_id"]
     alice.post(f"A/inbox/{alice.claim()[0]['event_id']}/ack", {"claim_generation": 1})
@@ -144,7 +144,7 @@ def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: C
     world.tenant("rival", "main")
     (mine,) = bob.publish(alice)
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
-    form = {"csrf": rival.token(), "why": "theirs"}
+    form = {"csrf": rival.token(), "audit_reason": "theirs"}
     for named in (mine["event_id"], unknown_id("evt"), "x"):
         assert rival.post(f"/events/{named}/cancel", form).status_code == 404
     assert alice.get(f"A/inbox/{mine['event_id']}").json["status"] == "pending"

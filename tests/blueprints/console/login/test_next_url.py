@@ -96,7 +96,7 @@ def test_theme_change_on_post_response_redirects_to_get_page(
     browser.post(path, {"csrf": browser.token()}, headers=referer(world, path))
     assert browser.send("/theme", theme="dark").headers["Location"] == f"/events/{event}"
     agent = world.agent("acme", "anna", verbs("main"))
-    form = {"csrf": browser.token(), "client": agent.id, "had": "agent:main:publish"}
+    form = {"csrf": browser.token(), "client": agent.id, "previous_grant": "agent:main:publish"}
     browser.post("/scopes/preview", form, headers=referer(world, FORM_PAGE))
     assert browser.answer.status_code in (200, 422)
     assert browser.send("/theme", theme="dark").headers["Location"] == FORM_PAGE
@@ -132,11 +132,13 @@ def test_completed_form_cannot_be_reused_with_other_values(
     path = "/quarantine/redrive"
     quarantine_events(alice, bob, "x", "y")
     browser.get(f"{path}?all=yes")
-    form = {**browser.page.form(path), "why": "once"}
-    browser.post(path, {**form, "why": ""})  # After a rejection, the same form can be corrected.
+    form = {**browser.page.form(path), "audit_reason": "once"}
+    browser.post(
+        path, {**form, "audit_reason": ""}
+    )  # After a rejection, the same form can be corrected.
     job = browser.post(path, form).headers["Location"]
     assert browser.post(path, form).headers["Location"] == job
-    assert browser.post(path, {**form, "why": "twice"}).status_code == 422
+    assert browser.post(path, {**form, "audit_reason": "twice"}).status_code == 422
     assert "new values were not saved" in browser.page.text
 
 

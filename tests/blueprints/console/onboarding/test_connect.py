@@ -58,7 +58,7 @@ def test_status_is_polled_until_an_mcp_client_connects(
 def test_removed_agent_has_no_snippets(admin: Browser, alice: Caller) -> None:
     base = f"/inboxes/{alice.id}"
     admin.get(f"{base}/remove")
-    admin.send(f"{base}/remove", why="Retired", typed="alice")
+    admin.send(f"{base}/remove", audit_reason="Retired", typed="alice")
     admin.get(f"{base}/connect")
     assert "A removed agent cannot connect" in admin.page.text
     assert admin.page.all("pre") == []

@@ -119,7 +119,7 @@ def test_erased_or_expired_payload_cannot_be_sent_again(
     erased, expired = (f"/events/{complete(worker, '{}')}" for _ in range(2))
     admin.post(f"{erased}/again", {"csrf": admin.token()})
     form = admin.page.form("/events/new") | {"project": "shop"}
-    admin.post(f"{erased}/erase", {"csrf": form["csrf"], "why": "Requested"})
+    admin.post(f"{erased}/erase", {"csrf": form["csrf"], "audit_reason": "Requested"})
     assert "The original event was erased" in admin.post("/events/new", form).text
     assert worker.claim() == []
     for path, seconds, note in ((erased, 0, "was erased"), (expired, WEEK, "is no longer kept")):
@@ -139,5 +139,5 @@ def test_erasing_the_original_erases_a_copy_in_another_inbox(
     admin.post(f"{path}/again", {"csrf": admin.token()})
     form = admin.page.form("/events/new") | {"project": "shop", "recipient": "other"}
     copy_id = admin.post("/events/new", form | {"delay_seconds": delay}).location.split("/")[-1]
-    admin.post(f"{path}/erase", {"csrf": form["csrf"], "why": "Requested"})
+    admin.post(f"{path}/erase", {"csrf": form["csrf"], "audit_reason": "Requested"})
     assert "The payload was erased" in admin.get(f"/events/{copy_id}").text

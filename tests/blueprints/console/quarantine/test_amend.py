@@ -21,7 +21,7 @@ def test_events_of_other_tenants_are_not_amended(
     ids = quarantine_events(alice, bob, "x")
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=role)
-    form = {"csrf": rival.token(), "payload": "{}", "why": "mine"}
+    form = {"csrf": rival.token(), "payload": "{}", "audit_reason": "mine"}
     for step in ("check", "go"):
         assert rival.post(f"/events/{ids[0]}/amend", {**form, "step": step}).status_code == 404
     run_bulk_jobs(world)
@@ -47,7 +47,7 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
     browser.get(f"/events/{late['event_id']}")
     browser.send(path)
     browser.send(path, step="check", payload='{"n": 2}')
-    browser.send(path, step="go", why="w")
+    browser.send(path, step="go", audit_reason="w")
     assert (
         browser.answer.status_code,
         "might run twice or in the wrong order" in browser.page.text,
@@ -55,7 +55,7 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
         422,
         True,
     )
-    browser.send(path, step="go", why="w", force="yes")
+    browser.send(path, step="go", audit_reason="w", force="yes")
     (copy,) = alice.claim()
     assert browser.answer.headers["Location"] == f"/events/{copy['event_id']}"
     assert copy["corrects"] == late["event_id"]

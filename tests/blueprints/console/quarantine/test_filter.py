@@ -45,7 +45,7 @@ def test_invalid_filter_is_reported_and_matches_nothing(
     for action in (REDRIVE, DISCARD, f"/quarantine/causes/{'0' * 32}"):
         assert browser.get(f"{action}?{wrong}").status_code == 422, action
         assert f"{name.capitalize()}: " in browser.page.text
-    form = {"csrf": browser.token(), "why": "w", "total": "1", "matched": "1", name: value}
+    form = {"csrf": browser.token(), "audit_reason": "w", "total": "1", "matched": "1", name: value}
     assert browser.post(REDRIVE, form).status_code == 422
     assert alice.get(f"A/inbox/{event}").json["status"] == "quarantined"
 
@@ -57,11 +57,11 @@ def test_recount_keeps_the_reason(world: World, alice: Caller, bob: Caller, acti
     browser.get(f"{action}?recipient=alice")
     quarantine_events(alice, bob, "y")
     assert "Refresh counts" in browser.page.buttons()
-    browser.send(action, to=action.rpartition("/")[2], why="as agreed")
+    browser.send(action, to=action.rpartition("/")[2], audit_reason="as agreed")
     assert browser.answer.status_code == 303
     assert browser.follow().status_code == 200
     assert " 2 events" in browser.heading
-    assert browser.page.form(action)["why"] == "as agreed"
+    assert browser.page.form(action)["audit_reason"] == "as agreed"
 
 
 def test_refused_request_is_audited_with_its_full_path(world: World) -> None:

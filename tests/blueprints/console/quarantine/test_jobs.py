@@ -16,7 +16,7 @@ def start_redrive(browser: Browser, way: str) -> str:
     browser.get("/quarantine")
     links = [a.attributes["href"] for a in browser.page.all("a")]
     browser.get(next(href for href in links if href.startswith("/quarantine/redrive")))
-    browser.send("/quarantine/redrive", why="better now", way=way)
+    browser.send("/quarantine/redrive", audit_reason="better now", rollout=way)
     return browser.answer.headers["Location"]
 
 

@@ -79,7 +79,7 @@ def test_pages_warn_about_an_overlapping_running_job(
     cause = links(browser, "/quarantine/causes/")[0]
     browser.get(orders[0])
     assert "already includes" not in browser.page.text
-    browser.send(REDRIVE, why="fixed", way="first")
+    browser.send(REDRIVE, audit_reason="fixed", rollout="canary")
     job = browser.answer.headers["Location"]
     run_bulk_jobs(world)
     for address in (*orders, cause):

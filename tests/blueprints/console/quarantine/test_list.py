@@ -48,11 +48,11 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
         browser.page.one("main").buttons()[-1]
         == "Redrive 2 events, starting with oneRedrive 2 events"
     )
-    assert browser.send(REDRIVE, why="  ").status_code == 303
+    assert browser.send(REDRIVE, audit_reason="  ").status_code == 303
     browser.follow()
     assert browser.heading == "Redrive 2 events"
     assert "Enter a reason" in browser.page.one("div", role="alert").text
-    browser.send(REDRIVE, why="the schema has it now", way="now")
+    browser.send(REDRIVE, audit_reason="the schema has it now", rollout="now")
     assert browser.answer.status_code == 303
     job = browser.answer.headers["Location"]
     entry = audit_entries(world)[-1]
@@ -81,7 +81,7 @@ def test_redrive_excludes_events_added_after_the_count(
     browser.get(links(browser, REDRIVE)[0])
     world.pass_time(1)
     quarantine_events(alice, bob, "x")
-    browser.send(REDRIVE, why="one was counted", way="now")
+    browser.send(REDRIVE, audit_reason="one was counted", rollout="now")
     run_bulk_jobs(world)
     browser.get(browser.answer.headers["Location"])
     assert read_totals(browser)["Events redriven"] == "1 of 1"
@@ -95,9 +95,9 @@ def test_redrive_is_refused_if_a_counted_event_left(
     browser.get("/quarantine")
     browser.get(links(browser, REDRIVE)[0])
     other.get(f"{DISCARD}?event={ids[0]}")
-    other.send(DISCARD, why="junk", typed="1")
+    other.send(DISCARD, audit_reason="junk", typed="1")
     run_bulk_jobs(world)
-    browser.send(REDRIVE, why="late", way="now")
+    browser.send(REDRIVE, audit_reason="late", rollout="now")
     browser.follow()
     assert "changed after the dry run" in browser.page.text
     assert browser.heading == "Redrive 1 event"
@@ -108,12 +108,12 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     ids = quarantine_events(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    assert browser.page.form(REDRIVE)["way"] == "first"
+    assert browser.page.form(REDRIVE)["rollout"] == "canary"
     assert (
         browser.page.one("span", **{"class": "if-first"}).text
         == "Redrive 3 events, starting with one"
     )
-    browser.send(REDRIVE, why="is it fixed?")
+    browser.send(REDRIVE, audit_reason="is it fixed?")
     job = browser.answer.headers["Location"]
     assert audit_entries(world)[-1].reason == "3 events, starting with one: is it fixed?"
     run_bulk_jobs(world)
@@ -136,7 +136,7 @@ def test_single_event_redrive_mentions_no_remainder(
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="is it fixed?")
+    browser.send(REDRIVE, audit_reason="is it fixed?")
     job = browser.answer.headers["Location"]
     run_bulk_jobs(world)
     browser.get(job)
@@ -148,7 +148,7 @@ def test_unknown_method_tries_one_event_first(world: World, alice: Caller, bob: 
     quarantine_events(alice, bob, "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="fixed", way="nonsense")
+    browser.send(REDRIVE, audit_reason="fixed", rollout="nonsense")
     run_bulk_jobs(world)
     assert len(alice.claim(limit=10)) == 1
 
@@ -160,7 +160,7 @@ def test_double_submit_creates_one_job(
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{action}?all=yes")
-    form = {**browser.page.form(action), "why": "once", "typed": "1"}
+    form = {**browser.page.form(action), "audit_reason": "once", "typed": "1"}
     created = [browser.post(action, form).headers["Location"] for _ in range(2)]
     run_bulk_jobs(world)
     created.append(browser.post(action, form).headers["Location"])
@@ -179,11 +179,11 @@ def test_discard_requires_typing_the_count(world: World, alice: Caller, bob: Cal
     browser = signed_in(world)
     browser.get(f"{DISCARD}?all=yes")
     assert "This cannot be undone" in browser.page.text
-    browser.send(DISCARD, why="junk", typed="3")
+    browser.send(DISCARD, audit_reason="junk", typed="3")
     browser.follow()
     assert "does not match the number" in browser.page.one("div", role="alert").text
     assert alice.get(f"A/inbox/{ids[0]}").json["status"] == "quarantined"
-    browser.send(DISCARD, why="junk", typed="2")
+    browser.send(DISCARD, audit_reason="junk", typed="2")
     run_bulk_jobs(world)
     assert {alice.get(f"A/inbox/{i}").json["status"] for i in ids} == {"cancelled"}
 
@@ -192,7 +192,7 @@ def test_job_can_be_stopped(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="fixed", way="first")
+    browser.send(REDRIVE, audit_reason="fixed", rollout="canary")
     job = browser.answer.headers["Location"]
     run_bulk_jobs(world)
     browser.get(job)
@@ -231,7 +231,7 @@ def test_causes_and_jobs_of_other_tenants_return_404(
     mine.get("/quarantine")
     cause = links(mine, "/quarantine/causes/")[0]
     mine.get(f"{REDRIVE}?all=yes")
-    mine.send(REDRIVE, why="mine", way="first")
+    mine.send(REDRIVE, audit_reason="mine", rollout="canary")
     job = mine.answer.headers["Location"]
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
@@ -245,7 +245,13 @@ def test_causes_and_jobs_of_other_tenants_return_404(
         assert rival.get(f"{action}?failure_signature={signature}").status_code == 404
     for path in (job, job, f"/jobs/job_{'0' * 32}"):
         assert rival.get(path).status_code == 404
-    form = {"csrf": rival.token(), "why": "theirs", "event": ids[0], "total": "1", "matched": "1"}
+    form = {
+        "csrf": rival.token(),
+        "audit_reason": "theirs",
+        "event": ids[0],
+        "total": "1",
+        "matched": "1",
+    }
     assert rival.post(REDRIVE, form).status_code == 404
     assert rival.post(DISCARD, {**form, "typed": "1"}).status_code == 404
     assert rival.post(f"{job}/cancel", {"csrf": rival.token()}).status_code == 404
@@ -262,7 +268,7 @@ def test_form_with_invalid_count_does_nothing(
     (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="w", total=total)
+    browser.send(REDRIVE, audit_reason="w", total=total)
     browser.follow()
     assert "so the job was not started" in browser.page.one("div", role="alert").text
     assert alice.get(f"A/inbox/{event}").json["status"] == "quarantined"
@@ -282,6 +288,6 @@ def test_out_of_order_redrive_works_with_force(world: World) -> None:
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     assert read_totals(browser)["Events to redrive"] == "0"
-    browser.send(REDRIVE, why="late is right", way="now", force="yes")
+    browser.send(REDRIVE, audit_reason="late is right", rollout="now", force="yes")
     run_bulk_jobs(world)
     assert [e["event_id"] for e in agent.claim()] == [event["event_id"]]

@@ -31,12 +31,12 @@ def test_redrive_that_needs_force_is_refused_without_it(
     (tick,) = [item.text for item in browser.page.all("label", **{"class": "checkbox"})][:1]
     assert tick == "Include 1 event that might run twice or in the wrong order"
     before = len(audit_entries(world))
-    browser.send(REDRIVE, why="again", way="now")
+    browser.send(REDRIVE, audit_reason="again", rollout="now")
     browser.follow()
     assert "Select the checkbox to include them" in browser.page.one("div", role="alert").text
     assert "aria-invalid" in browser.page.one("input", name="force").attributes
     assert len(audit_entries(world)) == before
-    browser.send(REDRIVE, why="again", way="now", force="yes")
+    browser.send(REDRIVE, audit_reason="again", rollout="now", force="yes")
     assert browser.answer.status_code == 303
     assert audit_entries(world)[-1].reason == "1 event: again"
 
@@ -53,5 +53,5 @@ def test_events_of_removed_agents_are_skipped_and_reported(
     label = "Skipped: the agent was removed (discard instead)"
     assert read_totals(browser) == {"Matching events": "2", "Events to redrive": "1", label: "1"}
     assert not browser.page.all("input", name="force")
-    browser.send(REDRIVE, why="again", way="now")
+    browser.send(REDRIVE, audit_reason="again", rollout="now")
     assert audit_entries(world)[-1].reason == "1 event: again"

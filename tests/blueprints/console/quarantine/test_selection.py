@@ -65,25 +65,33 @@ def test_url_without_selection_returns_422(browser: Browser, action: str, query:
 @pytest.mark.parametrize("action", ACTIONS)
 def test_form_without_selection_returns_422(browser: Browser, action: str) -> None:
     add_colleague(browser.world)
-    form = {"csrf": browser.token(), "why": "w", "total": "3", "matched": "3", "typed": "3"}
-    for more in ({}, {"why": ""}, {"to": "discard"}):
+    form = {
+        "csrf": browser.token(),
+        "audit_reason": "w",
+        "total": "3",
+        "matched": "3",
+        "typed": "3",
+    }
+    for more in ({}, {"audit_reason": ""}, {"to": "discard"}):
         assert browser.post(action, {**form, **more}).status_code == 422
         assert browser.heading == "No events selected"
 
 
-@pytest.mark.parametrize(("action", "typed"), [(REDRIVE, {"why": ""}), (DISCARD, {"typed": "7"})])
+@pytest.mark.parametrize(
+    ("action", "typed"), [(REDRIVE, {"audit_reason": ""}), (DISCARD, {"typed": "7"})]
+)
 def test_rejected_form_keeps_the_selection(
     browser: Browser, ids: list[str], action: str, typed: dict[str, str]
 ) -> None:
     add_colleague(browser.world)
     browser.get(f"{action}?event={ids[0]}")
-    browser.send(action, **{"why": "kept", **typed})
+    browser.send(action, **{"audit_reason": "kept", **typed})
     location = browser.answer.headers["Location"]
     for _ in range(2):  # The first load and a reload.
         assert browser.get(location).status_code == 200
         assert selected_ids(browser, action) == ids[:1]
         assert "Nothing was changed" in browser.page.one("div", role="alert").text
-    assert browser.page.form(action)["why"] == typed.get("why", "kept")
+    assert browser.page.form(action)["audit_reason"] == typed.get("audit_reason", "kept")
     response = browser.send("/theme", theme="dark")
     assert response.headers["Location"] == location
 
@@ -94,10 +102,10 @@ def test_recount_stays_within_the_same_cause(browser: Browser, world: World) -> 
         a.attributes["href"] for a in browser.page.all("a") if REDRIVE in a.attributes["href"]
     )
     browser.get(path)
-    browser.send(REDRIVE, why="late", total="9")
+    browser.send(REDRIVE, audit_reason="late", total="9")
     browser.follow()
     assert browser.heading == "Redrive 1 event"
-    assert browser.page.form(REDRIVE)["why"] == "late"
+    assert browser.page.form(REDRIVE)["audit_reason"] == "late"
 
 
 @pytest.mark.slow
@@ -107,7 +115,7 @@ def test_selection_and_input_survive_session_timeout(
     browser: Browser, world: World, operator: Member, ids: list[str], action: str, picked: int
 ) -> None:
     browser.get(action, query_string={"event": ids[:picked]})
-    sent = {**browser.page.form(action), "why": "as agreed", "typed": str(picked)}
+    sent = {**browser.page.form(action), "audit_reason": "as agreed", "typed": str(picked)}
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.post(action, {**sent, "event": ids[:picked]})  # type: ignore[dict-item]  # repeated field
     wanted = parse_qs(urlsplit(browser.answer.headers["Location"]).query)["next"][0]
@@ -115,7 +123,7 @@ def test_selection_and_input_survive_session_timeout(
     assert browser.answer.status_code == 200
     assert selected_ids(browser, action) == ids[:picked]
     form = browser.page.form(action)
-    assert form["why"] == "as agreed"
+    assert form["audit_reason"] == "as agreed"
     other = signed_in(world, email="b@example.com")
     assert other.get(wanted).status_code == 422, "another operator's"
 

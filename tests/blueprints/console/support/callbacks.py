@@ -49,9 +49,9 @@ class CallbackSetup:
         check_style_size(self.admin.page)
         return str(self.admin.page.text)
 
-    def does(self, callback_id: str, step: str, why: str = "agreed") -> Any:
+    def does(self, callback_id: str, step: str, audit_reason: str = "agreed") -> Any:
         """Submit a callback action as the admin and return the response."""
-        form = {"csrf": self.admin.token(), "why": why}
+        form = {"csrf": self.admin.token(), "audit_reason": audit_reason}
         return self.admin.post(f"/callbacks/{callback_id}/{step}", form)
 
     def approve_new(self, **config: Any) -> str:

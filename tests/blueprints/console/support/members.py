@@ -19,14 +19,16 @@ class ScopeSetup:
     agent: Caller
     admin: Browser
 
-    def sends(self, path: str, *changes: str, why: str = "drafting moves", **also: Any) -> Any:
+    def sends(
+        self, path: str, *changes: str, audit_reason: str = "drafting moves", **also: Any
+    ) -> Any:
         """Post changes such as `+agent:main:read` and `-agent:main:claim`."""
         form = {
             "csrf": self.admin.token(),
             "client": self.agent.id,
             "grant": [change[1:] for change in changes if change.startswith("+")],
-            "had": [change[1:] for change in changes if change.startswith("-")],
-            "why": why,
+            "previous_grant": [change[1:] for change in changes if change.startswith("-")],
+            "audit_reason": audit_reason,
             **also,
         }
         return self.admin.post(path, form)  # type: ignore[arg-type]  # repeated field

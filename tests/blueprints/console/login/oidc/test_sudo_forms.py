@@ -71,13 +71,13 @@ def test_restored_form_keeps_reason_and_offers_cancel(
 ) -> None:
     path = f"/callbacks/cb_{'0' * 32}/approve"
     base = world.state.settings.public_url
-    form = {"csrf": stale_browser.token(), "why": "agreed & <checked>"}
+    form = {"csrf": stale_browser.token(), "audit_reason": "agreed & <checked>"}
     stale_browser.post(path, form, headers={"Referer": f"{base}/members"})
     stale_browser.follow()
     assert "Your form is saved for 30 minutes" in stale_browser.page.text
     stale_browser.post(path, form, headers={"Referer": f"{base}/members"})
     reauthenticate(stale_browser, operator)
-    assert stale_browser.page.form(path)["why"] == "agreed & <checked>"
+    assert stale_browser.page.form(path)["audit_reason"] == "agreed & <checked>"
     assert stale_browser.page.one("a", href="/members").text == "Cancel"
 
 
@@ -89,13 +89,13 @@ def test_restored_scope_changes_are_previewed_again(
         "csrf": stale_browser.token(),
         "client": agent.id,
         "grant": "agent:main:claim",
-        "why": "reads along",
+        "audit_reason": "reads along",
     }
     stale_browser.post("/scopes/apply", form)
     reauthenticate(stale_browser, operator)
     stale_browser.send("/scopes/preview")
     assert stale_browser.answer.status_code == 200
-    assert stale_browser.page.form("/scopes/apply")["why"] == "reads along"
+    assert stale_browser.page.form("/scopes/apply")["audit_reason"] == "reads along"
     stale_browser.send("/scopes/apply")
     assert stale_browser.answer.headers["Location"] == f"/inboxes/{agent.id}/grants"
 
