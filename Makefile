@@ -18,7 +18,7 @@ PORT ?= 8000
 
 .PHONY: help
 help: ## List the targets
-	@grep -hE '^[a-z][a-z-]*:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-12s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z][a-z-]*:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-16s %s\n", $$1, $$2 }'
 
 .PHONY: serve
 serve: venv-runtime ## Start a local server on SQLite with a demo tenant (options: PORT=8000)
@@ -33,11 +33,48 @@ test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon
 test-integration: test-tools ## Run the other tests of CI, with MySQL, MariaDB, a browser and both SDKs
 	@exec $(BIN)/python -m pytest --tier integration $(PYTEST_ARGS)
 
-# The tests on older versions of MySQL and on OceanBase may take an hour each on a busy machine.
-.PHONY: test-all
-test-all: venv ## Run every test, also those that opt out of CI, and report branch coverage (options: PYTEST_ARGS=--all-databases)
+# The longest of these tests may take an hour on a busy machine.
+LONG_TESTS := -o faulthandler_timeout=3660
+
+.PHONY: test-rest
+test-rest: venv ## Run the tests that CI leaves out
 	@$(BIN)/python -m tests.fetch_tools --all
-	@exec $(BIN)/python -m pytest --cov --cov-report=term --cov-report=html -o faulthandler_timeout=3660 $(PYTEST_ARGS)
+	@exec $(BIN)/python -m pytest --tier rest $(LONG_TESTS) $(PYTEST_ARGS)
+
+.PHONY: test-all
+test-all: venv ## Run the tests of test, test-integration and test-rest (options: PYTEST_ARGS=--all-databases)
+	@$(BIN)/python -m tests.fetch_tools --all
+	@exec $(BIN)/python -m pytest $(LONG_TESTS) $(PYTEST_ARGS)
+
+.PHONY: coverage
+coverage: ## Run test-all, and report branch coverage in htmlcov/
+	@PYTEST_ADDOPTS="--cov --cov-report=term --cov-report=html" $(MAKE) --no-print-directory test-all
+
+.PHONY: test-older-mysql
+test-older-mysql: venv ## Repeat the schema, race and upgrade tests on MySQL 8.0 and 8.4 (options: VERSIONS=8.4)
+	@for version in $(or $(VERSIONS),8.0 8.4); do \
+		RESTANTE_TEST_MYSQL_VERSION=$$version $(BIN)/python -m pytest -n0 --backends mysql -k mysql --min-passed 201 \
+			tests/databases/migrations tests/databases/races tests/restante/storage $(PYTEST_ARGS) || exit 1; done
+
+# All migrations take about a minute there, and some tests run them twice.
+ON_OCEANBASE := -n0 --backends oceanbase -k oceanbase --timeout 900
+
+.PHONY: test-oceanbase
+test-oceanbase: venv ## Repeat the schema and delivery tests on seekdb, the single-node edition of OceanBase
+	@$(BIN)/python -m pytest $(ON_OCEANBASE) --min-passed 6 $(PYTEST_ARGS) \
+		tests/databases/migrations/test_frozen.py \
+		tests/databases/migrations/test_full_database.py \
+		tests/databases/migrations/test_upgrade.py::test_first_upgrade_completes_after_interruptions \
+		tests/databases/migrations/test_upgrade.py::test_upgrade_stops_when_it_loses_the_lock \
+		tests/end_to_end/acceptance/test_leak_test.py
+	@exec $(BIN)/python -m pytest $(ON_OCEANBASE) --min-passed 400 $(PYTEST_ARGS) \
+		tests/blueprints/admin/test_erasure.py \
+		tests/databases/races \
+		tests/end_to_end/progress \
+		tests/restante/notifications/test_tailer.py \
+		tests/restante/reporting/test_event_search.py \
+		tests/restante/storage/mysql/test_lost_commits.py \
+		tests/restante/storage/mysql/test_oceanbase.py
 
 .PHONY: test-tools
 test-tools: venv ## Download the programs that the slower tests need; as root, also install MariaDB and Chromium
@@ -84,7 +121,7 @@ $(JS_TOOLS): scripts/javascript/package-lock.json
 	@touch $@
 
 .PHONY: ci
-ci: venv ## Run CI's main job: lint, lint-js, test and test-integration
+ci: venv ## Run CI's checks on this machine: lint, lint-js, test and test-integration
 	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint lint-js collected test-tools
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-integration

@@ -96,6 +96,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="the tests of `make test`, of `make test-integration`, or outside CI (default: %(default)s)",
     )
     parser.addoption(
+        "--shard",
+        choices=(*APPLICATION_KINDS, "other"),
+        help="run only the tier's tests on this database, or those without a database parameter",
+    )
+    parser.addoption(
+        "--min-passed",
+        type=int,
+        default=0,
+        help="fail if fewer tests pass, for example because their database is unavailable",
+    )
+    parser.addoption(
         "--full",
         action="store_true",
         help="give the browser tests the full data set",
@@ -185,6 +196,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if tier == "integration" and not tiers.has_selection(config):
         tiers.check_ci_share(chosen)
     others = {item for item in items if tier not in ("all", chosen[item.nodeid])}
+    if shard := config.getoption("--shard"):
+        others |= {item for item in items if (tiers.find_database(item) or "other") != shard}
     config.hook.pytest_deselected(items=list(others))
     items[:] = [item for item in items if item not in others]
     items.sort(
@@ -213,6 +226,18 @@ def pytest_terminal_summary(
         terminalreporter.write_line(line, yellow=True)
     if config.getoption("--tier") == "fast":
         terminalreporter.write_line("Run `make test-integration` for the rest of CI's tests.")
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Apply `--min-passed`. Only the controller knows the results of all workers."""
+    config = session.config
+    minimum = config.getoption("--min-passed")
+    reporter = config.pluginmanager.get_plugin("terminalreporter")
+    if hasattr(config, "workerinput") or reporter is None:
+        return
+    if (passed := len(reporter.stats.get("passed", ()))) < minimum:
+        reporter.write_line(f"\nOnly {passed} tests passed, but {minimum} must.", red=True)
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -7,7 +7,7 @@ on:
   workflow_call:
     inputs:
       all-tests:
-        description: Also run `make test-all`.
+        description: Also run the tests that opt out of CI, and those on older MySQL versions and OceanBase.
         type: boolean
         default: false
 
@@ -19,9 +19,35 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  ci:
+  lint:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ inputs.all-tests && 300 || 45 }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-python@ece7cb06caefa5fff74198d8649806c4678c61a1 # v6.3.0
+        with:
+          python-version: "3.11"
+
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+        with:
+          node-version: 20
+
+      - run: make lint lint-js
+
+  # Each test runs in exactly one of these jobs. See tests/support/tiers.py.
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: ${{ fromJSON(inputs.all-tests && '["test-integration", "test-rest"]' || '["test-integration"]') }}
+        shard: [sqlite, mariadb, mysql, postgresql, other]
+        include:
+          - target: test
+    runs-on: ubuntu-latest
+    timeout-minutes: ${{ matrix.target == 'test-rest' && 180 || 45 }}
     # The tests download the proxies from the machine's Debian mirror, and install MariaDB,
     # Chromium and jq with apt. That needs Debian and root, which the Ubuntu runner does not provide.
     container:
@@ -33,33 +59,34 @@ jobs:
         with:
           persist-credentials: false
 
-      # This one runs npm and the tools. The SDK's tests also install the oldest and the newest
-      # supported Node.js, which tests/support/programs/conda.py pins.
-      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+      - uses: ./.github/actions/test-tools
+
+      - run: make "$TARGET" PYTEST_ARGS="${SHARD:+--shard=$SHARD}"
+        env:
+          TARGET: ${{ matrix.target }}
+          SHARD: ${{ matrix.shard }}
+
+  other-databases:
+    if: ${{ inputs.all-tests }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-older-mysql, test-oceanbase]
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size=2g
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
-          node-version: 20
+          persist-credentials: false
 
-      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-        with:
-          init-shell: none
+      - uses: ./.github/actions/test-tools
 
-      - name: Cache the test tools
-        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
-        with:
-          path: ~/.cache/restante-tests
-          # No restore-keys: the tests reuse any tool that they find, even an outdated one.
-          key: test-tools-bookworm-${{ hashFiles('tests/fetch_tools.py', 'tests/support/programs/conda.py', 'tests/**/package-lock.json', 'tests/**/requirements*') }}
-
-      # A separate step, so that `make test` finds MariaDB and a failed download is easy to spot.
-      - name: Install the test tools
-        run: make test-tools
-
-      - name: Lint and test
-        run: make ci
-
-      - name: Run every test with coverage
-        if: ${{ inputs.all-tests && !cancelled() }}
-        run: make test-all
+      - run: make "$TARGET"
+        env:
+          TARGET: ${{ matrix.target }}
 
   # This is not part of `make ci`, because it queries the advisory databases of PyPI and npm.
   audit:

@@ -9,7 +9,6 @@ permissions:
   contents: read
 
 jobs:
-  # This runs `make ci` and then `make test-all`.
   all-tests:
     uses: ./.github/workflows/ci.yml
     with:

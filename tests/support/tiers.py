@@ -2,7 +2,7 @@
 
 A test runs in CI unless it opts out with one of the markers in `OPT_OUTS`, which take a reason.
 `make test` runs the part that is marked `quick`, `make test-integration` the rest of CI, and
-`make test-all` everything.
+`make test-rest` what CI leaves out. `make test-all` runs all three.
 
 A database test runs on SQLite and on MySQL, because their SQL differs throughout the engine. There
 are two exceptions, and `--all-databases` turns both off:
@@ -91,7 +91,7 @@ def is_left_out(path: Path, config: pytest.Config) -> bool:
 
 def can_run(test: pytest.Item) -> bool:
     """Return False if the markers of a test or of its parameters rule out its database."""
-    database = _find_database(test)
+    database = find_database(test)
     if database == "oceanbase":
         return not test.get_closest_marker("innodb_only")
     if test.get_closest_marker("oceanbase_only"):
@@ -110,7 +110,7 @@ def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
         if not markers[name].kwargs.get("reason"):
             raise pytest.UsageError(f'{test.nodeid}: add reason="…" to the marker `{name}`.')
         return "rest"
-    database = _find_database(test)
+    database = find_database(test)
     if database in (None, fast_server if "servers_only" in markers else "sqlite"):
         is_slow = markers.keys() & {"slow", "one_server"} or _is_in(test.path, SLOW_FOLDERS)
         is_wanted = "quick" in markers or has_selection(test.config)
@@ -140,7 +140,8 @@ def has_selection(config: pytest.Config) -> bool:
     return config.args_source is pytest.Config.ArgsSource.ARGS or bool(config.option.keyword)
 
 
-def _find_database(test: pytest.Item) -> object:
+def find_database(test: pytest.Item) -> object:
+    """Return the database that a test has as its parameter, or None."""
     params = test.callspec.params if hasattr(test, "callspec") else {}
     return params.get("backend") or params.get("application_backend")
 

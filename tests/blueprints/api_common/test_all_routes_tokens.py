@@ -28,7 +28,15 @@ def assert_problem(response: Any, status: int, slug: str, what: object) -> None:
 
 
 @pytest.mark.slow
-def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> None:
+@pytest.mark.parametrize(
+    "is_exhaustive",
+    [False, pytest.param(True, marks=pytest.mark.long_simulation(reason="tries every pair"))],
+    ids=["one token for most routes", "every token for every route"],
+)
+def test_every_route_rejects_invalid_tokens(
+    world: World, home: Resources, *, is_exhaustive: bool
+) -> None:
+    """The first route of each protocol and caller always gets every token."""
     old = (home.agent.token, home.admin_service.token)
     remove_key(world, home.agent.token)
     agent = world.narrowed(home.agent, verbs("main", *ALL_VERBS))
@@ -38,9 +46,14 @@ def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> No
         for caller, token in zip((agent, admin_service), old, strict=True)
     }
     watch = ChangeWatcher(world)
-    for route in routes(world.app):
+    covered = set()
+    for number, route in enumerate(routes(world.app)):
         caller = home.caller(route)
-        for kind in bad[caller.id]:
+        kinds, group = bad[caller.id], (PROTOCOL_RULES.get(route.rule), caller.id)
+        if group in covered and not is_exhaustive:
+            kinds = [kinds[number % len(kinds)]]
+        covered.add(group)
+        for kind in kinds:
             what = (str(route), kind.name)
             with watch.audits(kind.audited, what):
                 response = route.call(caller, home.ids, headers=kind.headers)

@@ -15,6 +15,7 @@ from restante.notifications.presence import (
 )
 from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.statements import collect_statements
 from tests.support.factories import Tenant, pass_time
 
 ME, OTHER = b"m" * 16, b"o" * 16
@@ -30,7 +31,9 @@ def write(database: TestDatabase, seen: list[bytes]) -> None:
 
 
 def test_no_activity_writes_nothing(database: TestDatabase) -> None:
-    write(database, [])
+    with collect_statements(database.engine) as statements:
+        write(database, [])
+    assert statements == []
 
 
 def test_agent_is_recorded_at_most_every_ten_seconds() -> None:

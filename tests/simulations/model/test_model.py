@@ -11,6 +11,11 @@ from tests.simulations.model.search import Failure, search
 from tests.support.databases.per_worker import TestDatabase
 
 
+@pytest.mark.one_server("mariadb")
+def test_server_matches_reference_model_in_a_short_search(database: TestDatabase) -> None:
+    assert len(search(database, seed=2, sequences=8)) > 200
+
+
 @pytest.mark.long_simulation(reason="runs random sequences of operations")
 @pytest.mark.timeout(900)
 def test_server_matches_reference_model(database: TestDatabase) -> None:

@@ -17,7 +17,7 @@ KINDS = ("sqlite", "mariadb", "mysql", "oceanbase")
 APPLICATION_KINDS = (*KINDS, "postgresql")
 """The databases that can hold an application's outbox."""
 DEFAULT_KINDS = tuple(kind for kind in APPLICATION_KINDS if kind != "oceanbase")
-"""OceanBase starts only on request, as in tests/end_to_end/acceptance/test_oceanbase.py."""
+"""OceanBase starts only on request, as in `make test-oceanbase`."""
 MEMORY, ROOM_BYTES = "/dev/shm", 6 * 2**30  # noqa: S108 - a folder of our own is made there
 OPTIONS = ("--skip-log-bin", "--innodb-sync-spin-loops=0")
 """Nothing replicates from these servers, and a spinning thread takes a core from the tests."""

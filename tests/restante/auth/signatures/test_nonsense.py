@@ -1,4 +1,4 @@
-"""Whatever is sent in the fields of a signature, it is refused by a name, or it verifies."""
+"""Test that random changes to a signature's headers cause no unexpected exception."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 VECTOR = vectors.PROFILE["PV-10"]
 FIELDS = dict(VECTOR["message"]["headers"])
 KEYS = vectors.profile_keys()
-# what a server lets through: no line breaks, one byte a character
+# A WSGI server passes on Latin-1 text without line breaks.
 TEXT = st.text(st.characters(min_codepoint=0x20, max_codepoint=0xFF), max_size=60)
 MARKS = ['"', ";", "=", ":", "(", ")", ",", "?1", "@1", '%"%41"', "-0.5", "\\", "*", "\xff"]
 COMPONENTS = ["@method", "@target-uri", "@request-target", "@scheme", "@status", "x", "host"]
@@ -30,7 +30,7 @@ PIECE = st.sampled_from([*MARKS, *COVERED, "sig1=()", ";created=1", ';alg="none"
 
 @st.composite
 def mutated(draw: st.DrawFn, text: str) -> str:
-    """The text with pieces put in, left out or put in the place of others."""
+    """Insert, delete or replace up to four pieces of the text."""
     for _ in range(draw(st.integers(0, 4))):
         start = draw(st.integers(0, len(text)))
         end = draw(st.integers(start, min(len(text), start + 12)))
@@ -45,7 +45,7 @@ def mutated(draw: st.DrawFn, text: str) -> str:
     target=mutated("/v1/inboxes/project_A/messages?a=b"),
     host=mutated("inbox.example.com"),
 )
-def test_it_is_refused_by_a_name(**sent: str) -> None:
+def test_verify_raises_only_signature_and_digest_errors(**sent: str) -> None:
     fields: dict[str, Any] = {name.lower(): [value] for name, value in FIELDS.items()}
     fields["signature-input"] = [sent["signature_input"]]
     fields["signature"] = [sent["signature"]]
@@ -61,6 +61,6 @@ def test_it_is_refused_by_a_name(**sent: str) -> None:
 
 
 @given(digest=mutated(FIELDS["Content-Digest"] + ", sha-512=:AAAA:"))
-def test_a_digest_is_refused_by_a_name(digest: str) -> None:
+def test_wrong_digest_raises_digest_error(digest: str) -> None:
     with pytest.raises(DigestError):
         check_digest([digest], b"of no such digest")

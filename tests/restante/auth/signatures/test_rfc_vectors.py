@@ -1,4 +1,4 @@
-"""The examples of RFC 9421 and RFC 9530: what is signed, that it verifies, and what a digest is of."""
+"""Test signatures and digests against the examples in RFC 9421 and RFC 9530."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SIGNATURES = [
 ]
 
 
-def key_of(vector: dict[str, Any]) -> VerifyingKey:
+def load_key(vector: dict[str, Any]) -> VerifyingKey:
     key = vectors.DATA["keys"][vector["keyid"]]
     material = (
         load_pem_public_key(key["public_pem"].encode())
@@ -43,46 +43,50 @@ def key_of(vector: dict[str, Any]) -> VerifyingKey:
     return VerifyingKey.from_material(vector["keyid"], Algorithm(vector["alg"]), material)
 
 
-def offered_of(vector: dict[str, Any]) -> tuple[ParsedSignature, RawRequest]:
+def parse_example(vector: dict[str, Any]) -> tuple[ParsedSignature, RawRequest]:
     message = dict(vectors.DATA["messages"][vector["message"]])
     message["headers"] = [
         *message["headers"],
         ("Signature-Input", vector["signature_input"]),
         ("Signature", vector["signature"]),
     ]
-    found = vectors.message_of(message, origin="https://example.com")
-    return read_signature(found.headers), found
+    request = vectors.message_of(message, origin="https://example.com")
+    return read_signature(request.headers), request
 
 
 @pytest.mark.parametrize("vector", SIGNATURES, ids=lambda v: v["id"])
-def test_an_example_of_the_rfc_verifies(vector: dict[str, Any]) -> None:
-    offered, message = offered_of(vector)
-    base = signature_base(offered, message)
+def test_example_signature_verifies(vector: dict[str, Any]) -> None:
+    parsed, message = parse_example(vector)
+    base = signature_base(parsed, message)
     assert base.decode() == vector["signature_base"]
-    assert key_of(vector).verifies(offered.signature, base)
-    assert not key_of(vector).verifies(offered.signature, base + b" ")
+    assert load_key(vector).verifies(parsed.signature, base)
+    assert not load_key(vector).verifies(parsed.signature, base + b" ")
 
 
 @pytest.mark.parametrize("case", vectors.DATA["rfc9421_canonicalization"], ids=lambda c: c["id"])
-def test_a_component_is_written_as_the_rfc_writes_it(case: dict[str, Any]) -> None:
-    asked = case.get("request", {"method": "GET", "target": "/", "authority": "www.example.com"})
+def test_components_are_serialized_as_in_the_rfc(case: dict[str, Any]) -> None:
+    request = case.get("request", {"method": "GET", "target": "/", "authority": "www.example.com"})
     fields: defaultdict[str, list[str]] = defaultdict(list)
     for name, value in case.get("headers", ()):
         fields[name.lower()].append(value)
     message = RawRequest(
-        asked["method"], asked["target"], asked["authority"], "https://www.example.com", fields
+        request["method"],
+        request["target"],
+        request["authority"],
+        "https://www.example.com",
+        fields,
     )
-    listed = f"sig=({' '.join(case['components'])})"
-    read = read_signature({"signature-input": [listed], "signature": ["sig=:AA==:"]})
-    lines = [f"{c}: {component_value(c, message)}" for c in read.components]
+    signature_input = f"sig=({' '.join(case['components'])})"
+    parsed = read_signature({"signature-input": [signature_input], "signature": ["sig=:AA==:"]})
+    lines = [f"{c}: {component_value(c, message)}" for c in parsed.components]
     assert lines == case["lines"]
 
 
 @pytest.mark.parametrize("vector", vectors.DATA["rfc9530_digest_vectors"], ids=lambda v: v["id"])
-def test_a_digest_of_the_rfc(vector: dict[str, Any]) -> None:
+def test_example_digest_matches_only_its_content(vector: dict[str, Any]) -> None:
     content = base64.b64decode(vector["content_b64"])
     assert vector["expected"] == "match"
-    if vector["algorithm"] not in DIGEST_ALGORITHMS:  # the RFC knows insecure ones too
+    if vector["algorithm"] not in DIGEST_ALGORITHMS:  # The RFC also has insecure algorithms.
         with pytest.raises(DigestUnsupported):
             check_digest([vector["field_value"]], content)
         return
@@ -91,24 +95,24 @@ def test_a_digest_of_the_rfc(vector: dict[str, Any]) -> None:
         check_digest([vector["field_value"]], content + b" ")
 
 
-def test_the_examples_of_the_rfc_that_are_wrong() -> None:
+def test_known_errors_in_the_rfc_examples_are_handled() -> None:
     padding, mixed = vectors.DATA["rfc9530_known_bad_examples"]
     content = base64.b64decode(mixed["content_b64"])
     with pytest.raises(DigestMismatch):
         check_digest([mixed["field_value"]], content)
-    with suppress(DigestMalformed):  # either is right; nothing else is
+    with suppress(DigestMalformed):  # A parser may accept or reject wrong padding.
         check_digest([padding["field_value"]], base64.b64decode(padding["content_b64"]))
 
 
-def test_the_signature_of_a_response_is_of_the_text_that_the_rfc_prints() -> None:
-    """B.2.4 signs a response, which nobody sends us: what is ours of it is the algorithm."""
+def test_response_example_verifies_against_its_printed_base() -> None:
+    """Example B.2.4 signs a response. The server verifies only requests, so test the algorithm."""
     (vector,) = (v for v in vectors.DATA["rfc9421_signature_vectors"] if v not in SIGNATURES)
     signature, base = base64.b64decode(vector["signature_b64"]), vector["signature_base"].encode()
-    assert key_of(vector).verifies(signature, base)
-    assert not key_of(vector).verifies(signature[:-1] + b"\0", base)
+    assert load_key(vector).verifies(signature, base)
+    assert not load_key(vector).verifies(signature[:-1] + b"\0", base)
 
 
-def test_components_are_told_apart_whatever_the_order_of_their_parameters() -> None:
+def test_component_identity_ignores_parameter_order() -> None:
     one = Component("example", {"key": "a", "sf": True})
     other = Component("example", {"sf": True, "key": "a"})
     assert one.identity == other.identity
