@@ -176,12 +176,14 @@ class Principal:
     ) -> NoSingleScope:
         """Return the error for an action that the token allows in no project.
 
-        The error suggests only projects that the token already names, so it reveals no others. To a
-        service it also suggests `tenant_scope`.
+        The error suggests only projects that the token names, or else the default project, so it
+        reveals no others. To a service it also suggests `tenant_scope`.
         """
         if self._is_reserved_for_people(action):
             return AnsweredByPeople()
         slugs = sorted({s.project for s in self.scopes if isinstance(s, ProjectScope)})
+        if not slugs and self.default_project:
+            slugs = [self.default_project]
         slugs.sort(key=lambda slug: slug != self.default_project)
         scopes = [str(ProjectScope(slug, action)) for slug in slugs[:_MAX_SUGGESTED_SCOPES]]
         if tenant_scope is not None and self.kind is PrincipalKind.SERVICE:

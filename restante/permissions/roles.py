@@ -131,8 +131,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         scope=TenantScope.CALLBACKS_READ,
     ),
     Permission.CALLBACKS_DEBUG: PermissionRule(
-        "send test deliveries, retry callbacks, and view their full URLs, network errors and "
-        "response excerpts",
+        "send test deliveries, retry callbacks, and view their full URLs and response excerpts",
         _ADMIN,
     ),
     Permission.SOURCES_READ: PermissionRule(

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 
 from sqlalchemy.orm import Session
 
+from restante.accounts.grants import allows
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import select_usable_credentials
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scopes
@@ -24,7 +25,13 @@ def describe_effects(
     """Return sentences for the console and the command line. They contain a device's own text."""
     projects = load_projects(session, tenant_id)
     old, new = (expand_grants(grants, projects).keys() for grants in (before, after))
-    lost, lines = old - new, []
+    lost = old - new
+    lines = sorted(
+        f"{removed} keeps working, because {kept} also allows it."
+        for removed in set(before).difference(after)
+        for kept in after
+        if allows(kept, removed)
+    )
     for inbox in measure_depths(session, b"", only=[client_id])[0]:
         for slug, project in sorted(projects.items()):
             depth = inbox.projects.get(project.id, EMPTY)

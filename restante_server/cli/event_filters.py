@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import click
 from sqlalchemy.orm import Session
@@ -22,11 +22,22 @@ def filter_options(allowed: FilterSet) -> Callable[[Callback], Callback]:
             f"--{name.replace('_', '-')}",
             *_FORMER_OPTIONS.get(name, ()),
             metavar="VALUE",
+            multiple=True,
+            callback=_reject_repeats,
             help=description,
         )
         for name, description in allowed.descriptions.items()
     ]
     return combine_options(*options)
+
+
+def _reject_repeats(
+    _context: click.Context, _option: click.Parameter, values: Sequence[str]
+) -> str | None:
+    """Return a filter's only value. Click would silently keep the last of several."""
+    if len(values) > 1:
+        raise click.BadParameter("Give this filter once. Run the command again for each value.")
+    return values[0] if values else None
 
 
 def read_filter(

@@ -32,7 +32,7 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
     None: CauseText(
         "No response",
         "got no response",
-        "Check DNS, the TLS certificate and the firewall. Tenant admins can see which of them "
+        "Check DNS, the TLS certificate and the firewall. The console shows which of them "
         "failed while the callback is approved.",
     ),
     NetworkCause.LOOKUP: CauseText(

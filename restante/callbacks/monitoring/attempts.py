@@ -80,7 +80,7 @@ def list_attempts(
     hook = callbacks.get_callback(session, admin.tenant_id, public_id)
     page = _load_page(session, hook, limit=limit, token=token, with_tests=with_tests)
     return Page(
-        disclose_attempts(session, page.items, with_cause=may_diagnose(admin, hook)),
+        disclose_attempts(session, page.items, with_cause=may_see_cause(admin, hook)),
         page.next_token,
     )
 
@@ -107,8 +107,16 @@ def _load_page(
     ).map(lambda row: row[0])
 
 
+def may_see_cause(admin: AdminCaller, hook: Callback) -> bool:
+    """Return whether the caller may see which step of a callback's requests failed.
+
+    Before a tenant admin has approved the URL, that would let its author probe the network.
+    """
+    return admin.role is not None and hook.is_approved
+
+
 def may_diagnose(admin: AdminCaller, hook: Callback) -> bool:
-    """Return whether the caller may see a callback's network errors and response excerpts."""
+    """Return whether the caller may send test deliveries and see response excerpts."""
     is_admin = admin.role is not None and role_allows(admin.role, Permission.CALLBACKS_DEBUG)
     return is_admin and hook.is_approved
 

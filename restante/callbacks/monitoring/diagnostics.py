@@ -16,7 +16,12 @@ from sqlalchemy.orm import Session, undefer
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.callbacks.callbacks import get_callback
-from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempts, may_diagnose
+from restante.callbacks.monitoring.attempts import (
+    DeliveryAttempt,
+    disclose_attempts,
+    may_diagnose,
+    may_see_cause,
+)
 from restante.ids import Prefix, encode_id, parse_id
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackResponse
 from restante.models.types import AnySelect
@@ -64,7 +69,7 @@ def read_attempt(
     row = get_or_raise(session, query.where(CallbackAttempt.attempt_id == raw_id))
     hook = get_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
     is_allowed = may_diagnose(admin, hook)
-    (attempt,) = disclose_attempts(session, [row], with_cause=is_allowed)
+    (attempt,) = disclose_attempts(session, [row], with_cause=may_see_cause(admin, hook))
     stored = session.scalar(_select_excerpt(session, raw_id)) if is_allowed else None
     if stored is not None and with_excerpt:
         target, reason = attempt.event_id or hook.public_id, f"response to {attempt.attempt_id}"

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.callbacks.access import list_callback_projects, load_active_agents
 from restante.callbacks.callbacks import list_for_alert
-from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempts, may_diagnose
+from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempts, may_see_cause
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.rows import select_by_event_id
 from restante.lifecycle import State
@@ -103,7 +103,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     }
     delays = _load_delays(session, set().union(*rejected.values()))
     for hook in hooks:
-        is_allowed, agent = may_diagnose(admin, hook), agents.get(hook.agent_id)
+        is_allowed, agent = may_see_cause(admin, hook), agents.get(hook.agent_id)
         projects = list_callback_projects(agent, hook)
         obstacles = {
             Condition.AGENT_INACTIVE: agent is None,
@@ -187,7 +187,7 @@ def load_recent_attempts(
     rows = session.scalars(query.order_by(latest.c.attempt_id.desc())).all()
     for hook in approved.values():
         own = [r for r in rows if r.callback_id == hook.id and r.at >= not_null(hook.approved_at)]
-        found[hook.id] = disclose_attempts(session, own, with_cause=may_diagnose(admin, hook))
+        found[hook.id] = disclose_attempts(session, own, with_cause=may_see_cause(admin, hook))
     return found
 
 

@@ -151,6 +151,8 @@ def test_wrong_filter_starts_no_job(surfaces: Surfaces) -> None:
             browser.get(f"/{action}?project=main")
             typed = {"typed": "3"} if action.endswith("discard") else {}
             assert browser.send(f"/{action}", -1, **wrong, **typed).status_code == 422
+    repeated = surfaces.cli.run("event cancel --tenant acme --type order --type Order")
+    assert (repeated.exit_code, "Give this filter once" in repeated.stderr) == (2, True)
     run_bulk_jobs(surfaces.cli.world)
     for path, filters in (("/events", {"status": "pending"}), ("/quarantine/events", {})):
         assert surfaces.count_rows(path, filters | {"type": ""}) == 3  # A form's blank field.

@@ -49,6 +49,22 @@ def test_editor_changes_a_services_scopes_and_audits_it(world: World) -> None:
     assert service.get("admin/audit").status_code == 403
 
 
+@pytest.mark.parametrize("kept", ["tenant:events:publish", "agent:other:publish"])
+def test_preview_says_if_another_scope_covers_a_removed_one(world: World, kept: str) -> None:
+    service = world.service("acme", "shop", ["agent:main:publish", kept])
+    admin = signed_in(world, role=Role.TENANT_ADMIN)
+    form = {"csrf": admin.token(), "client": service.id, "previous_grant": "agent:main:publish"}
+    warning = f"agent:main:publish keeps working, because {kept} also allows it."
+    assert (warning in admin.post(PREVIEW, form).text) == (kept == "tenant:events:publish")
+
+
+def test_service_without_scopes_is_advised_its_default_project(world: World) -> None:
+    service = world.service("acme", "shop", ["agent:main:publish"])
+    replace(world.service("acme", "manager", MANAGER), service)
+    refused = service.post("events", {"to": ["alice"], "payload": {}})
+    assert refused.json["required_scope"] == "agent:main:publish"
+
+
 def test_service_passes_on_its_own_scopes_and_keeps_others(world: World) -> None:
     manager = world.service("acme", "manager", MANAGER)
     service = world.service("acme", "shop", ["tenant:audit:read"])

@@ -125,7 +125,7 @@ def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:
 
 
 @pytest.mark.slow
-def test_network_causes_are_shown_only_to_admins(webhook: CallbackSetup) -> None:
+def test_members_see_the_network_cause_but_not_the_address(webhook: CallbackSetup) -> None:
     callback_id = webhook.approve_new()
     member = signed_in(webhook.world, email="operator@example.com")
     cases: list[tuple[dict[str, Any], FailureCause | None, str]] = [
@@ -147,5 +147,5 @@ def test_network_causes_are_shown_only_to_admins(webhook: CallbackSetup) -> None
         assert f"Not delivered: {label}" in webhook.admin.page.text
         assert "10.0.0.7" not in webhook.admin.answer.text
         member.get(path)
-        assert "Not delivered: No response" in member.page.text
-        assert "Duration \N{EN DASH}" in member.page.text
+        assert f"Not delivered: {label}" in member.page.text
+        assert "10.0.0.7" not in member.answer.text

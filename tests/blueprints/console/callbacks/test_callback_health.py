@@ -136,7 +136,7 @@ def test_failed_challenge_needs_attention_and_hides_its_cause(webhook: CallbackS
     assert webhook.row(callback_id).challenge_cause is None
 
 
-def test_challenge_cause_of_an_approved_callback_is_shown_only_to_admins(
+def test_challenge_cause_of_an_approved_callback_is_shown_to_operators(
     webhook: CallbackSetup,
 ) -> None:
     callback_id = webhook.approve_new()
@@ -146,8 +146,7 @@ def test_challenge_cause_of_an_approved_callback_is_shown_only_to_admins(
     member = signed_in(webhook.world, email="operator@example.com")
     for path in ("/overview", f"/callbacks/{callback_id}"):
         member.get(path)
-        assert "the request got no response" in member.page.text
-        assert "TLS failed" not in member.page.text
+        assert "failed with a TLS error" in member.page.text
 
 
 def test_tokens_in_the_url_are_shown_only_to_admins_on_the_detail_page(
