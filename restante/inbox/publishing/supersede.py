@@ -136,7 +136,7 @@ def _supersede(session: Session, links: Sequence[_LinkRow], newer: Sequence[NewE
     event_ids, key_ids = {link.event_id for link in links}, ordering.key_ids(links)
     newer_key_ids = ordering.key_ids(newer)
     keys = ordering.lock_keys(session, key_ids | newer_key_ids, has_inboxes=True) if key_ids else {}
-    events = locks.lock_rows_by_id(session, event_ids) | locks.lock_scheduled(session, event_ids)
+    events = locks.lock_in_held_inboxes(session, event_ids)
     now = database_now(session)
     facts = {_get_key(event): EventOptions.load(event.options).facts for event in newer}
     for link in links:

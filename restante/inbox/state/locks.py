@@ -119,6 +119,17 @@ def lock_without_waiting(session: Session, events: Sequence[LocationT]) -> list[
     return [event for event in events if event.event_id in free]
 
 
+def lock_in_held_inboxes(session: Session, event_ids: set[bytes]) -> dict[bytes, LockedEvent]:
+    """Lock events, also scheduled ones, whose inboxes and ordering keys the caller has locked."""
+    locked = {}
+    if isinstance(session, JoinedTransaction):
+        # Under REPEATABLE READ, a search by id also locks gaps into which other inboxes insert.
+        locked = lock_rows(session, locate_events(session, event_ids))
+    if other_ids := event_ids - locked.keys():
+        locked |= lock_rows_by_id(session, other_ids) | lock_scheduled(session, other_ids)
+    return locked
+
+
 def lock_rows_by_id(session: Session, event_ids: Collection[bytes]) -> dict[bytes, LockedEvent]:
     """Lock events in inboxes. This also finds events that are newer than the session's snapshot."""
     return {row.event_id: row for row in _LOCK_BY_ID.rows(session, {"events": sorted(event_ids)})}
