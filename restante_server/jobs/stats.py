@@ -170,7 +170,10 @@ class MetricsUpdater:
         metrics.LEASE_EXPIRY_RATE.set(self._lease_expiry_rate())
         if self._pass_number % PASSES_PER_SAMPLE == 0:
             sample = job.database.run(samples.latest_samples)
-            names = job.database.run(partial(samples.load_agent_names, sample=sample))
+            names = self.process_metrics.agent_names
+            agent_ids = {scope for scope, _ in sample} - {samples.GLOBAL_SCOPE}
+            if agent_ids - names.keys():  # An agent's name never changes.
+                names = job.database.run(partial(samples.load_agent_names, public_ids=agent_ids))
             self.process_metrics.sample, self.process_metrics.agent_names = sample, names
         self._pass_number += 1
         return {"streams": len(self.streams or ())}

@@ -5,7 +5,7 @@ Time is divided into 15-second slots. The first sampler to reserve a slot writes
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 
@@ -82,11 +82,9 @@ def latest_samples(session: Session) -> SampleValues:
     return values | {(GLOBAL_SCOPE, Measure.SAMPLE_AGE): max(0.0, age)}
 
 
-def load_agent_names(session: Session, sample: SampleValues) -> dict[str, str]:
-    """Return the names of the agents in a sample, by public ID."""
-    ids = {decode_id(Prefix.AGENT, scope): scope for scope, _ in sample if scope != GLOBAL_SCOPE}
-    if not ids:
-        return {}
+def load_agent_names(session: Session, public_ids: Iterable[str]) -> dict[str, str]:
+    """Return the names of agents, by public ID."""
+    ids = {decode_id(Prefix.AGENT, public_id): public_id for public_id in public_ids}
     query = select(Client.principal_id, Client.name).where(Client.principal_id.in_(list(ids)))
     return {ids[agent_id]: name for agent_id, name in session.execute(query)}
 

@@ -236,7 +236,7 @@ def test_relay_without_the_publish_scope_waits_for_it(
     agent = real_server.agent("read")
     for account in (real_server.service("tenant:agents:write"), agent):
         worker = make_relay(sqlite_outbox, account=account)
-        with pytest.raises(RestanteError, match="Grant an agent"):
+        with pytest.raises(RestanteError, match="restante service grant"):
             worker.run_once()
         assert sqlite_outbox.list_failed() == {}
 
