@@ -38,7 +38,7 @@ from restante.schedules.template import load_template
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.loading import change_rows
 from restante.storage.tenant_status import not_suspended
-from restante.storage.transaction import RetryTransaction, retry_count
+from restante.storage.transaction import RetryTransaction, is_retry
 
 MAX_BATCH_SCHEDULES = 50
 MAX_SHARED_OCCURRENCES = 5
@@ -131,7 +131,7 @@ def publish_occurrences(
         return BatchResult()
     publications = {occurrence: _build_publication(row) for occurrence, row in rows.items()}
     recipient_ids = {r for publication in publications.values() for r in publication.recipients}
-    locked = lock_inboxes(session, recipient_ids, skip_locked=not wait or retry_count(session) > 0)
+    locked = lock_inboxes(session, recipient_ids, skip_locked=not wait or is_retry(session))
     skipped = [o for o, p in publications.items() if not locked.keys() >= set(p.recipients)]
     ready = {occurrence: row for occurrence, row in rows.items() if occurrence not in skipped}
     if ready:

@@ -1,14 +1,38 @@
 """Run operations in transactions, with retries and commit hooks.
 
 The caller, such as the HTTP layer, starts a transaction with `Database.run`. Operations receive the
-session and never commit.
+session and never commit. These signals make an operation run again, so it must be safe to repeat:
+
+    Signal            Raised by                     Handled by      What happens next
+    ----------------  ----------------------------  --------------  --------------------------------
+    RetryTransaction  An operation that lost a      Database.run    It runs again at once, up to
+                      race for a row                                `MAX_ATTEMPTS` times in total.
+    StaleDataError    SQLAlchemy, if an object's    Database.run    The same as RetryTransaction.
+                      row has been deleted
+    DBAPIError        The database, for example     Database.run    It runs as often as `_ATTEMPTS`
+                      after a deadlock                              allows, or for a second while
+                                                                    SQLite is busy.
+    InboxLocked       `inbox.state`, if it finds    Database.run    The request queues for the
+                      an inbox or a key locked                      inbox, and starts again with a
+                                                                    first attempt.
+    Postponed         A group operation, which      GroupCommitter  The others commit. The request
+                      returns it for one request                    joins a group that may wait.
+    RunSeparately     A group operation whose       GroupCommitter  Each request runs in its own
+                      requests cannot be combined                   transaction.
+    CallerChanged     `auth`, if the caller is not  The API's       The caller is loaded and
+                      as the request assumed        `endpoint`      authorized again first.
+
+When the attempts run out, the caller gets `Overloaded`. A group that may not wait has one attempt,
+after which the first three signals act like `RunSeparately`. `OutcomeUnknown` is never retried,
+because the transaction may have committed. Operations do not see the attempt's number. They ask
+`is_retry`, `must_lock_in_order`, `may_wait_out_of_order`, `may_wait` or `must_queue_for_inbox`.
 
 All code takes locks in this order, and in ascending key order within each step: signature nonces,
 the idempotency key, inbox rows, ordering-key rows, event rows by (recipient, sequence), all other
 rows, and finally the audit chains. A first attempt may lock out of order, but then it must not wait,
-because that could deadlock. Operations check `retry_count(session)`, and on a retry they take their
-locks in order and wait for them. The exception is a follow-up event, such as a delivery report, which
-may wait for its inbox late (see `inbox.state.reports`).
+because that could deadlock. A retry takes its locks in order and waits for them. There are two
+exceptions: a follow-up event, such as a delivery report, may wait for its inbox late (see
+`inbox.state.reports`), and a question may wait for its asker (see `inbox.state.saved_questions`).
 
 A claim locks its agent's throttle after the tasks that its settlements have changed, and before the
 tasks of the events that it takes. These cannot be the same task in two transactions, because ending
@@ -29,7 +53,6 @@ from datetime import timedelta
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
-from pymysql import MySQLError
 from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
@@ -38,15 +61,10 @@ from sqlalchemy.orm.exc import StaleDataError
 
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.storage.delivery_session import (
-    DeliverySession,
-    get_connection,
-)
+from restante.storage.delivery_session import DeliverySession
 from restante.storage.failures import Refusal, classify, error_code
-from restante.storage.mysql.batch import execute_batch
-from restante.storage.mysql.commit_marks import has_changes, next_mark
 from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
-from restante.storage.mysql.lost_commits import LostCommitCheck, LostCommitDetector, MarkMissing
+from restante.storage.mysql.lost_commits import CommitGuard, LostCommitDetector
 from restante.storage.session import create_session, load_expired
 
 log = logging.getLogger("restante.storage")
@@ -116,10 +134,27 @@ class TransactionLocal(Generic[T]):
         return value
 
 
-def retry_count(session: Session) -> int:
-    """Return how often this transaction has been retried: 0 the first time it runs."""
+def is_retry(session: Session) -> bool:
+    """Return whether an earlier attempt has failed, for example on a duplicate row or a lock."""
     state: TransactionState | None = session.info.get(TransactionState)
-    return 0 if state is None else state.attempt
+    return state is not None and state.attempt > 0
+
+
+def must_lock_in_order(session: Session) -> bool:
+    """Return whether this transaction must look up what it needs, and then lock that in order.
+
+    A first attempt saves the lookup. It locks out of order, and does not wait for those locks.
+    """
+    return is_retry(session)
+
+
+def may_wait_out_of_order(session: Session) -> bool:
+    """Return whether this transaction may risk a deadlock for a lock that it cannot take in order.
+
+    Only the last two attempts may, so that one is left if the first of them does deadlock.
+    """
+    state: TransactionState | None = session.info.get(TransactionState)
+    return state is not None and state.attempt >= MAX_ATTEMPTS - 2
 
 
 def may_wait(session: Session) -> bool:
@@ -131,8 +166,11 @@ def may_wait(session: Session) -> bool:
     return state is None or state.may_wait
 
 
-def holds_permit(session: Session) -> bool:
-    """Return whether this transaction must raise `InboxLocked` instead of waiting for an inbox."""
+def must_queue_for_inbox(session: Session) -> bool:
+    """Return whether this transaction must raise `InboxLocked` instead of waiting for an inbox.
+
+    This is the case while its request holds a permit, which other requests may be waiting for.
+    """
     state: TransactionState | None = session.info.get(TransactionState)
     return state is not None and state.holds_permit
 
@@ -247,8 +285,9 @@ class Database:
         self.clock_offset = clock_offset
         self.retries: Counter[str] = Counter()
         self._sleep = sleep
-        self._marks_commits = marks_commits and engine.dialect.name != "sqlite"
-        self._lost_commit_detector: LostCommitDetector | None = None
+        self._commit_guard: CommitGuard | None = None
+        if marks_commits and engine.dialect.name != "sqlite":
+            self._commit_guard = CommitGuard()
         self._gate, self._on_postponed = gate, on_postponed
         self._inbox_queues = WeakValueDictionary[bytes, threading.Semaphore]()
         # SQLite allows one writer. Waiting on this lock yields to other greenlets, whereas waiting
@@ -258,7 +297,7 @@ class Database:
     def detect_lost_commits(self, detector: LostCommitDetector) -> None:
         """Make every transaction on MySQL or MariaDB check that no known commit has been lost."""
         if self.engine.dialect.name != "sqlite":
-            self._marks_commits, self._lost_commit_detector = True, detector
+            self._commit_guard = CommitGuard(detector)
 
     def run(
         self,
@@ -384,29 +423,10 @@ class Database:
             return result, session
 
     def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
-        check = None
-        if self._lost_commit_detector is not None:
-            # Wait for the connection first. Otherwise the check would lack the mark of its last
-            # user, and this transaction's higher mark would hide the loss of that one.
-            get_connection(session)
-            check = self._lost_commit_detector.start_check()
-        if isinstance(session, DeliverySession):
-            session.marks_commit = self._marks_commits
-        try:
-            if check:
-                _send_check(session, check)
-            result = work(session)
-            session.flush()
-            load_expired(session)
-            run_before_commit(session)
-            mark = _ensure_mark(session) if self._marks_commits else None
-            commit(session)
-        except MarkMissing:
-            if check:
-                _confirm_lost_commits(session, check.detector)
-            raise Overloaded from None
-        if check and mark:
-            check.committed(*mark)
+        if self._commit_guard is not None:
+            return self._commit_guard.run(session, lambda: _run_until_commit(session, work), commit)
+        result = _run_until_commit(session, work)
+        commit(session)
         return result
 
     def _prepare_retry(self, error: DBAPIError, retries: int, started_at: float) -> int:
@@ -429,6 +449,15 @@ class Database:
         return retries + 1
 
 
+def _run_until_commit(session: Session, work: Callable[[Session], T]) -> T:
+    """Run `work`, and then the writes that it has left for the end of the transaction."""
+    result = work(session)
+    session.flush()
+    load_expired(session)
+    run_before_commit(session)
+    return result
+
+
 def _roll_back(session: Session) -> None:
     # If ROLLBACK fails, the engine closes the connection, which has the same effect.
     with suppress(DBAPIError):
@@ -447,36 +476,6 @@ def _log_refusal(error: DBAPIError, refusal: Refusal) -> None:
             extra={"tag": "refused", "code": error_code(error), "cause": refusal.name.lower()},
             exc_info=error if refusal is Refusal.DENIED else None,  # It names the privilege.
         )
-
-
-def _send_check(session: Session, check: LostCommitCheck) -> None:
-    if isinstance(session, DeliverySession):
-        session.defer_read(check.sql, check.verify)
-    else:
-        check.verify(execute_batch(session.connection(), [check.sql])[0].rows)
-
-
-def _ensure_mark(session: Session) -> tuple[str, int] | None:
-    """Return the mark of a transaction that has changed data. Write it if that has not happened."""
-    connection = session.connection()  # This sends deferred statements, and a mark with them.
-    mark = session.mark if isinstance(session, DeliverySession) else None
-    if mark is None and has_changes(connection.info):
-        mark, sql = next_mark(connection.info)
-        execute_batch(connection, [sql])
-    return mark
-
-
-def _confirm_lost_commits(session: Session, detector: LostCommitDetector) -> None:
-    """Roll back, and raise CommitsLost if commits are lost."""
-    connection = get_connection(session)
-    driver: Any = connection.connection.dbapi_connection
-    try:
-        driver.rollback()
-        if detector.confirm(driver):
-            return
-    except MySQLError:
-        pass  # The next transaction tries again.
-    connection.invalidate()  # The address may lead to the real primary by now.
 
 
 def is_lock_conflict(error: DBAPIError) -> bool:

@@ -47,7 +47,7 @@ from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.rendering import as_range
 from restante.storage.statements import CompiledStatement
-from restante.storage.transaction import retry_count, retry_on_duplicate
+from restante.storage.transaction import is_retry, retry_on_duplicate
 
 PROBE_CANDIDATES = 100
 
@@ -277,7 +277,7 @@ def _list_repeats(session: Session, inboxes: Sequence[_Inbox]) -> set[claim_ids.
     inserts its claims' ids. For a repeat, that INSERT fails, and the retried transaction finds the
     id here. The lookup follows the summary, so it sees the claim of any events that the summary lacks.
     """
-    to_check = [i for i in inboxes if retry_count(session) or not i.has_events_to_take]
+    to_check = [i for i in inboxes if is_retry(session) or not i.has_events_to_take]
     keys = [item.key for inbox in to_check for item in inbox.claims if item.request.claim_id]
     return claim_ids.list_recorded(session, keys)
 

@@ -25,7 +25,7 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.statements import CompiledStatement
-from restante.storage.transaction import retry_count
+from restante.storage.transaction import must_lock_in_order
 
 
 @dataclass(slots=True, eq=False)
@@ -44,7 +44,7 @@ def lock_for_settle(session: Session, callers: Mapping[bytes, Principal]) -> loc
         callers: The agent that settles each event, by event id. An event is left out unless it is
             in that agent's inbox, in a project that the agent may claim in.
     """
-    if retry_count(session):
+    if must_lock_in_order(session):
         return locks.lock_events(session, _own(locks.locate_events(session, callers), callers))
     recipient_ids = list({agent.id for agent in callers.values()})
     values = {"recipients": recipient_ids, "events": sorted(callers)}

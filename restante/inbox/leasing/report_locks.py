@@ -22,7 +22,7 @@ from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import LockedEvent, State, Status
 from restante.models.inbox import EventContent, InboxEvent
 from restante.storage.statements import CompiledStatement
-from restante.storage.transaction import may_wait, retry_count
+from restante.storage.transaction import may_wait, must_lock_in_order
 
 
 def lock_inboxes_first(
@@ -41,7 +41,7 @@ def lock_inboxes_first(
         others: Further inboxes to lock in the same statement, also on the first attempt.
     """
     inbox_ids = set(others)
-    if retry_count(session) and event_ids:
+    if must_lock_in_order(session) and event_ids:
         values = {"recipients": sorted(recipient_ids), "events": list(event_ids)}
         found = (find_report_inbox(*row) for row in _WITH_OPTIONS.rows(session, values))
         inbox_ids.update(filter(None, found))

@@ -49,7 +49,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante.storage.group_commit import Postponed, RunSeparately
 from restante.storage.statements import BulkUpdate
-from restante.storage.transaction import RetryTransaction, may_wait, retry_count
+from restante.storage.transaction import RetryTransaction, may_wait, must_lock_in_order
 
 
 # A frozen dataclass takes three times as long to create, and a request can have 1,000 acks.
@@ -250,7 +250,7 @@ def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvent
         waiting_ids = {row.event_id for row in skipped} - free_ids
         if not may_wait(session):
             blocked_ids |= waiting_ids
-        elif waiting_ids and not retry_count(session):
+        elif waiting_ids and not must_lock_in_order(session):
             raise RetryTransaction
     return locked, blocked_ids
 

@@ -42,7 +42,7 @@ from restante.storage.key_list import select_by_keys
 from restante.storage.loading import change_rows
 from restante.storage.mysql.oceanbase import check_no_pending_insert
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.transaction import RetryTransaction, is_lock_conflict, may_wait, retry_count
+from restante.storage.transaction import RetryTransaction, is_lock_conflict, is_retry, may_wait
 
 KEY_GRACE_PERIOD = timedelta(days=30)
 """How long an idempotency key outlives the retention of its events."""
@@ -268,7 +268,7 @@ def load_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
         return _index_by_key(row for rows in found for row in rows)
 
     # A stored result never changes, so a retry can read it without the lock.
-    if retry_count(session) and len(stored := find(_FIND)) == wanted:
+    if is_retry(session) and len(stored := find(_FIND)) == wanted:
         return stored
     try:
         _check_not_reserved(session, keys)

@@ -21,7 +21,7 @@ from restante.lifecycle import State
 from restante.models.inbox import EventContent, EventCopy, Inbox, InboxEvent
 from restante.notifications.notify import NO_PROJECT, notify
 from restante.storage.statements import BulkInsert, BulkUpdate, CompiledStatement
-from restante.storage.transaction import InboxLocked, holds_permit, may_wait
+from restante.storage.transaction import InboxLocked, may_wait, must_queue_for_inbox
 
 
 class LockedInboxRow(NamedTuple):
@@ -75,7 +75,7 @@ def lock_inboxes(
     not wait. A request waits outside its transaction, see `InboxLocked`.
     """
     waits = may_wait(session) and not nowait
-    if waits and not skip_locked and holds_permit(session):
+    if waits and not skip_locked and must_queue_for_inbox(session):
         free = lock_inboxes(session, recipient_ids, skip_locked=True)
         if busy := set(recipient_ids) - free.keys():
             raise InboxLocked(min(busy), lambda retry: lock_inboxes(retry, recipient_ids))

@@ -6,7 +6,7 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.models.inbox import Inbox
-from restante.storage.transaction import InboxLocked, holds_permit
+from restante.storage.transaction import InboxLocked, must_queue_for_inbox
 
 
 def close_inbox(session: Session, agent_id: bytes) -> bool:
@@ -15,7 +15,7 @@ def close_inbox(session: Session, agent_id: bytes) -> bool:
     The update waits for concurrent publishers, so a job that starts afterwards finds their events.
     """
     lock = select(Inbox.recipient_id).filter_by(recipient_id=agent_id).with_for_update
-    if holds_permit(session) and not session.scalar(lock(skip_locked=True)):
+    if must_queue_for_inbox(session) and not session.scalar(lock(skip_locked=True)):
         raise InboxLocked(agent_id, lambda retry: retry.scalar(lock()))
     session.execute(update(Inbox).filter_by(recipient_id=agent_id).values(closed=True))
     used = select(Inbox.head + Inbox.scheduled_total).where(Inbox.recipient_id == agent_id)

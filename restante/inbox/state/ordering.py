@@ -38,7 +38,7 @@ from restante.storage.key_list import build_key_table, has_listed_key, select_by
 from restante.storage.mysql.oceanbase import is_oceanbase
 from restante.storage.numbering import Numbering
 from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
-from restante.storage.transaction import InboxLocked, holds_permit
+from restante.storage.transaction import InboxLocked, must_queue_for_inbox
 
 
 class KeyStartRow(NamedTuple):
@@ -154,7 +154,7 @@ def lock_keys(
     A slow publisher holds a key for as long as its inbox. So a request waits outside its transaction
     (see `InboxLocked`), unless it has locked the inboxes itself and says so with `has_inboxes`.
     """
-    if not (skip_locked or has_inboxes) and holds_permit(session):
+    if not (skip_locked or has_inboxes) and must_queue_for_inbox(session):
         free = lock_keys(session, ids, skip_locked=True)
         if busy := set(ids) - free.keys():
             raise InboxLocked(min(busy)[0])

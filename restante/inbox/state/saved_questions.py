@@ -27,7 +27,7 @@ from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State
 from restante.models.inbox import EventContent, InboxEvent
 from restante.models.types import not_null
 from restante.storage.statements import BulkUpdate
-from restante.storage.transaction import MAX_ATTEMPTS, retry_count
+from restante.storage.transaction import may_wait_out_of_order
 
 
 class Answer(NamedTuple):
@@ -56,7 +56,7 @@ def lock_askers(session: Session, envelopes: Mapping[bytes, bytes]) -> list[Lock
     query = rows.select_by_event_id(*locks.LOCATION_COLUMNS).where(
         InboxEvent.event_id.in_(asker_ids), InboxEvent.question_id.in_(list(envelopes))
     )
-    nowait = retry_count(session) < MAX_ATTEMPTS - 2
+    nowait = not may_wait_out_of_order(session)
     found = session.execute(query.with_for_update(nowait=nowait)).all()
     return list(locks.lock_rows(session, found).values())
 

@@ -5,7 +5,7 @@ it has seen from any process. Every transaction checks in its first round trip t
 exist. Replicas apply commits in order, so these few marks stand for all earlier commits.
 
 A process that misses a mark sets `commits_lost_at` in the epoch row. The same check then stops all
-other processes, until `restante db restored` starts a new epoch.
+other processes, until `restante db restored` starts a new epoch. Start reading at `CommitGuard`.
 See docs/explanation/decisions.md#detect-lost-commits.
 """
 
@@ -16,17 +16,22 @@ import logging
 import mmap
 import threading
 import zlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
-from restante.errors import CommitsLost
+from pymysql import MySQLError
+from sqlalchemy.orm import Session
+
+from restante.errors import CommitsLost, Overloaded
 from restante.models.database import CommitMark
-from restante.storage.mysql.batch import Row
-from restante.storage.mysql.commit_marks import MARK_RETENTION
+from restante.storage.delivery_session import DeliverySession, get_connection
+from restante.storage.mysql.batch import Row, execute_batch
+from restante.storage.mysql.commit_marks import MARK_RETENTION, has_changes, next_mark
 
 log = logging.getLogger("restante.storage")
+T = TypeVar("T")
 
 MAX_MARK_AGE = MARK_RETENTION - timedelta(days=1)
 """An older mark may have been pruned, so its absence proves nothing."""
@@ -229,6 +234,76 @@ class LostCommitCheck:
         if self._verified is not None:
             started_at, now = self._verified
             self.detector.replace(started_at, self.known.marks, Mark(connection_id, number, now))
+
+
+@dataclass(frozen=True, slots=True)
+class CommitGuard:
+    """Adds the check and the mark to each transaction of a `Database`.
+
+    Attributes:
+        detector: The marks to check. Without one, transactions only leave marks for other processes.
+    """
+
+    detector: LostCommitDetector | None = None
+
+    def run(self, session: Session, work: Callable[[], T], commit: Callable[[Session], None]) -> T:
+        """Check the known marks, run `work`, mark its changes, commit, and return its result.
+
+        Raises:
+            CommitsLost: The database has lost commits.
+            Overloaded: The server lacks a mark, but no loss is confirmed.
+        """
+        check = None
+        if self.detector is not None:
+            # Wait for the connection first. Otherwise the check would lack the mark of its last
+            # user, and this transaction's higher mark would hide the loss of that one.
+            get_connection(session)
+            check = self.detector.start_check()
+        if isinstance(session, DeliverySession):
+            session.marks_commit = True
+        try:
+            if check:
+                _send_check(session, check)
+            result = work()
+            mark = _ensure_mark(session)
+            commit(session)
+        except MarkMissing:
+            if check:
+                _confirm_lost_commits(session, check.detector)
+            raise Overloaded from None
+        if check and mark:
+            check.committed(*mark)
+        return result
+
+
+def _send_check(session: Session, check: LostCommitCheck) -> None:
+    if isinstance(session, DeliverySession):
+        session.defer_read(check.sql, check.verify)
+    else:
+        check.verify(execute_batch(session.connection(), [check.sql])[0].rows)
+
+
+def _ensure_mark(session: Session) -> tuple[str, int] | None:
+    """Return the mark of a transaction that has changed data. Write it if that has not happened."""
+    connection = session.connection()  # This sends deferred statements, and a mark with them.
+    mark = session.mark if isinstance(session, DeliverySession) else None
+    if mark is None and has_changes(connection.info):
+        mark, sql = next_mark(connection.info)
+        execute_batch(connection, [sql])
+    return mark
+
+
+def _confirm_lost_commits(session: Session, detector: LostCommitDetector) -> None:
+    """Roll back, and raise CommitsLost if commits are lost."""
+    connection = get_connection(session)
+    driver: Any = connection.connection.dbapi_connection
+    try:
+        driver.rollback()
+        if detector.confirm(driver):
+            return
+    except MySQLError:
+        pass  # The next transaction tries again.
+    connection.invalidate()  # The address may lead to the real primary by now.
 
 
 def _has_marks_sql(marks: Collection[Mark]) -> str:

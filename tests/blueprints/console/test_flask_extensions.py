@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 from blueprints import console
 from blueprints.console.login import account
 from restante.models.members import Role
-from restante.storage.transaction import RetryTransaction, retry_count
+from restante.storage.transaction import RetryTransaction, is_retry
 from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.support.world import Caller, World
@@ -67,17 +67,17 @@ def test_user_is_loaded_in_the_transaction_and_again_on_retry(
 
     def fail_once(session: Session, member_id: bytes) -> Any:
         assert flask_login.current_user.member.id == member_id
-        if retry_count(session) == 0:
+        if not is_retry(session):
             raise RetryTransaction
         return list_sessions(session, member_id)
 
     def record(sender: object, user: Any) -> None:
-        loads.append((user.member.email, retry_count(db.session())))
+        loads.append((user.member.email, is_retry(db.session())))
 
     monkeypatch.setattr(account, "list_sessions", fail_once)
     with flask_login.user_logged_in.connected_to(record, world.app):
         assert browser.get("/account").status_code == 200
-    assert loads == [("ada@example.com", 0), ("ada@example.com", 1)]
+    assert loads == [("ada@example.com", False), ("ada@example.com", True)]
     assert "ada@example.com" in browser.page.text
 
 

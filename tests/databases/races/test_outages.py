@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 from restante.inbox.leasing.settle import Release, Renew, settle_one
 from restante.inbox.state import outages
 from restante.models.inbox import InboxOutage
-from restante.storage.transaction import retry_count
+from restante.storage.transaction import is_retry
 from tests.databases.races.players import Player, stop_before
 from tests.support.factories import AgentInbox, Event
 
@@ -39,7 +39,7 @@ def test_settling_does_not_lock_the_outage(inbox: AgentInbox) -> None:
     event = inbox.take_one()
 
     def renew(session: Session) -> None:
-        assert retry_count(session) == 0
+        assert not is_retry(session)
         settle_one(session, inbox.agent, Renew(event.id, event.generation))
 
     with inbox.database.engine.begin() as connection:

@@ -9,7 +9,7 @@ from restante.errors import RecipientRefused
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
-from restante.storage.transaction import retry_count
+from restante.storage.transaction import is_retry
 from tests.databases.races.players import Player
 from tests.restante.coordination.assignments import assign, load_assignment, remove_agent
 from tests.restante.quarantine.factories import work_off
@@ -52,7 +52,7 @@ def test_assignment_skips_a_candidate_that_is_removed_while_it_is_rerouted(tenan
 
     def reject_slowly(session: Session) -> None:
         settle_one(session, first.agent, Reject(event.id, event.generation, "no"))
-        if not retry_count(session):
+        if not is_retry(session):
             remove_agent(second)
 
     first.run(reject_slowly)

@@ -24,7 +24,7 @@ from restante.schedules.manage import (
     update_schedule,
 )
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
-from restante.storage.transaction import RetryTransaction, retry_count
+from restante.storage.transaction import RetryTransaction, is_retry
 from tests.databases.races.players import Player, stop_after
 from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
 from tests.support.factories import AgentInbox, Tenant, pass_time
@@ -138,7 +138,7 @@ def test_retry_after_a_lock_timeout_skips_the_locked_inbox(
     Player(inbox.database, lambda s: lock_inboxes(s, [inbox.id]), holding=True)
 
     def publish_on_retry(session: Session) -> BatchResult:
-        if not retry_count(session):
+        if not is_retry(session):
             raise RetryTransaction
         return publish_occurrences(session, [due_occurrence], wait=True)
 

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.models.accounts import Tenant
 from restante.storage.session import UnflushedChanges
-from restante.storage.transaction import RetryTransaction, retry_count
+from restante.storage.transaction import RetryTransaction, is_retry
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import make_tenant
 
@@ -67,7 +67,7 @@ def test_retry_starts_with_an_empty_session_and_commits_its_last_change(run: Run
         assert not list(session)
         loaded.append(tenant := load(session))
         tenant.max_pending = (tenant.max_pending or 0) + 1
-        if not retry_count(session):
+        if not is_retry(session):
             session.flush()
             raise RetryTransaction
 
