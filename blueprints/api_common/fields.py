@@ -26,10 +26,9 @@ from pydantic_core import PydanticCustomError, core_schema
 from blueprints.api_common.raw_json import RawJson
 from restante import validation
 from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_PATTERN, REASON_PATTERN
+from restante.inbox.events.publication import MAX_DURATION_SECONDS
 
 MAX_INT64 = 2**63 - 1
-MAX_DURATION_SECONDS = 100 * 366 * 86_400
-"""About 100 years. A longer duration is assumed to be a mistake."""
 
 
 class RequestModel(validation.StrictModel):

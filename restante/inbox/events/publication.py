@@ -18,6 +18,8 @@ from restante.permissions.principal import Principal
 from restante.storage.clock import format_timestamp
 
 DEFAULT_TYPE, QUESTION_TYPE = "message", "request"
+MAX_DURATION_SECONDS = 100 * 366 * 86_400
+"""About 100 years. A longer duration is assumed to be a mistake."""
 
 
 def choose_type(payload: Mapping[str, Any], default: str = DEFAULT_TYPE) -> str:

@@ -1,7 +1,8 @@
 """Helpers for applications that publish in their own database transaction.
 
 The engine trusts its input. For HTTP requests, the API validates the body and resolves agent names.
-For applications, `message` and `publish` do the same.
+For applications, `message` and `publish` do the same. One list of publications tests both, in
+tests/blueprints/producers/test_publication_validation.py.
 """
 
 from __future__ import annotations
@@ -23,7 +24,12 @@ from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.json_text import check_depth
-from restante.inbox.events.publication import Publication, Published, choose_type
+from restante.inbox.events.publication import (
+    MAX_DURATION_SECONDS,
+    Publication,
+    Published,
+    choose_type,
+)
 from restante.inbox.events.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
@@ -135,6 +141,7 @@ def message(
     expires_at: datetime | None = None,
     expires_in_seconds: float | None = None,
     max_attempts: int | None = None,
+    backoff: Mapping[str, float] | None = None,
     corrects: str | None = None,
     idempotency_key: str | None = None,
     supersedes_key: str | None = None,
@@ -145,12 +152,13 @@ def message(
 
     The arguments and their limits are those of the HTTP API. `recipients` and `reply_to` take agent
     names or ids. Datetimes must have a time zone. `type` defaults to `payload["type"]`, or else
-    to `message`.
+    to `message`. `backoff` has the form `{"base_seconds": 1, "max_seconds": 60}`.
 
     Raises:
         ValidationFailed: An argument is invalid. The error names it.
         PayloadTooLarge: The serialised payload exceeds `payload_limit_bytes`.
     """
+    _check("payload", isinstance(payload, Mapping), "must be a mapping, such as a dict")
     event_type = type if type is not None else choose_type(payload)
     keys = {
         "title": title,
@@ -177,7 +185,6 @@ def message(
     for recipient in recipients:
         _check_text("recipients", recipient, MAX_NAME_LENGTH)
     _check_text("reply_to", reply_to, MAX_NAME_LENGTH)
-    _check("type", isinstance(event_type, str), "must be a string")
     _check_text("type", event_type, 128)
     _check("priority", _is_int_between(priority, -100, 100), "must be an integer from -100 to 100")
     _check(
@@ -195,8 +202,15 @@ def message(
         expires_at is None or expires_in_seconds is None,
         "cannot be combined with expires_in_seconds",
     )
-    _check("delay_seconds", delay_seconds is None or delay_seconds >= 0, "must not be negative")
-    _check_finite(expires_in_seconds, "/expires_in_seconds")
+    if delay_seconds is not None:
+        _check_seconds("delay_seconds", delay_seconds)
+    if expires_in_seconds is not None:
+        _check_seconds("expires_in_seconds", expires_in_seconds)
+        _check(
+            "expires_in_seconds",
+            expires_in_seconds <= MAX_DURATION_SECONDS,
+            f"must be at most {MAX_DURATION_SECONDS}",
+        )
     _check(
         "report",
         set(report) <= _REPORTABLE_STATUSES,
@@ -227,6 +241,7 @@ def message(
         expires_at=_to_naive_utc("expires_at", expires_at),
         expires_in_seconds=expires_in_seconds,
         max_attempts=max_attempts,
+        backoff=None if backoff is None else _parse_backoff(backoff),
         corrects=corrects_id,
         idempotency_key=idempotency_key,
         report=frozenset(report),
@@ -276,8 +291,29 @@ def _check_finite(value: object, pointer: str) -> None:
 
 def _check_text(name: str, text: str | None, maximum: int) -> None:
     if text is not None:
+        _check(name, isinstance(text, str), "must be a string")
         _check(name, 1 <= len(text) <= maximum, f"must have 1 to {maximum} characters")
         _check(name, has_no_controls(text), NO_CONTROLS_MESSAGE)
+
+
+def _check_seconds(name: str, value: object) -> None:
+    is_valid = isinstance(value, int | float) and not isinstance(value, bool) and value >= 0
+    _check(name, is_valid, "must be a number of seconds that is not negative")
+
+
+def _parse_backoff(backoff: Mapping[str, float]) -> tuple[float, float]:
+    """Return the base and the maximum delay. `publish` checks the upper limit of all delays."""
+    _check("backoff", isinstance(backoff, Mapping), "must be a mapping, such as a dict")
+    _check(
+        "backoff",
+        set(backoff) == {"base_seconds", "max_seconds"},
+        "must have exactly the keys base_seconds and max_seconds",
+    )
+    for name, seconds in backoff.items():
+        _check_seconds(f"backoff/{name}", seconds)
+    base, maximum = float(backoff["base_seconds"]), float(backoff["max_seconds"])
+    _check("backoff", base <= maximum, "must have a max_seconds of at least its base_seconds")
+    return base, maximum
 
 
 def _is_int_between(value: object, minimum: int, maximum: int) -> bool:
@@ -288,5 +324,6 @@ def _to_naive_utc(name: str, moment: datetime | None) -> datetime | None:
     """Convert an aware datetime to naive UTC, as the database stores it."""
     if moment is None:
         return None
+    _check(name, isinstance(moment, datetime), "must be a datetime")
     _check(name, moment.tzinfo is not None, "must be a timezone-aware datetime")
     return moment.astimezone(UTC).replace(tzinfo=None)

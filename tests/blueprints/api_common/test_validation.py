@@ -126,50 +126,15 @@ def test_invalid_inbox_field_returns_422_with_pointer(
     assert pointers(alice.post(f"A/inbox/{path}", body)) == [pointer]
 
 
-@pytest.mark.parametrize(
-    ("said", "pointer"),
-    [
-        ({"priority": 101}, "/priority"),
-        ({"priority": "high"}, "/priority"),
-        ({"type": ""}, "/type"),
-        ({"type": "t" * 129}, "/type"),
-        ({"payload": {"type": ""}}, "/type"),
-        ({"payload": {"type": "t" * 129}}, "/type"),
-        ({"payload": [1]}, "/payload"),
-        ({"payload": "{}"}, "/payload"),
-        ({"payload": None}, "/payload"),
-        ({"recipients": []}, "/recipients"),
-        ({"project": "no slug"}, "/project"),
-        ({"ordering_key": "k" * 201}, "/ordering_key"),
-        ({"max_attempts": 0}, "/max_attempts"),
-        ({"max_attempts": 101}, "/max_attempts"),
-        ({"available_at": "tomorrow"}, "/available_at"),
-        ({"available_at": "2031-05-01T00:00:00Z", "delay_seconds": 1}, ""),
-        ({"expires_at": "2031-05-01T00:00:00Z", "expires_in_seconds": 1}, ""),
-        ({"expires_in_seconds": 0}, "/expires_in_seconds"),
-        ({"expires_at": "2001-01-01T00:00:00Z"}, "/expires_at"),
-        ({"backoff": {"base_seconds": 9, "max_seconds": 8}}, "/backoff"),
-        ({"backoff": {"base_seconds": 9}}, "/backoff/max_seconds"),
-        ({"report": ["claimed"]}, "/report/0"),
-        ({"corrects": "evt_x"}, "/corrects"),
-        ({"idempotency_key": "k" * 129}, "/idempotency_key"),
-        ({"sequence_number": 7}, "/sequence_number"),
-        ({"events": []}, "/events"),
-    ],
-)
-def test_invalid_publish_field_returns_422_with_pointer(
-    alice: Caller, said: dict[str, Any], pointer: str
-) -> None:
-    """Check the message both alone and in a batch."""
-    if "events" in said:
-        assert pointers(alice.post("events", said)) == [pointer]
-        return
-    body = {name: value for name, value in publication(alice, **said).items() if value is not None}
-    if "payload" in said and said["payload"] is None:
-        body["payload"] = None
-    assert pointers(alice.post("events", body)) == [pointer]
-    in_list = alice.post("events", {"events": [publication(alice), body]})
-    assert pointers(in_list) == [f"/events/1{pointer}"]
+def test_empty_batch_returns_422(alice: Caller) -> None:
+    assert pointers(alice.post("events", {"events": []})) == ["/events"]
+
+
+def test_unknown_publish_field_returns_422_with_pointer(alice: Caller) -> None:
+    body = publication(alice, sequence_number=7)
+    assert pointers(alice.post("events", body)) == ["/sequence_number"]
+    in_batch = alice.post("events", {"events": [publication(alice), body]})
+    assert pointers(in_batch) == ["/events/1/sequence_number"]
     assert alice.get("A/inbox/stats").json["head"] == 0
 
 

@@ -182,34 +182,10 @@ def test_invalid_recipients_are_reported_as_given(engine: Engine, inbox: AgentIn
 AGENT = "agt_" + "0" * 32
 
 
-@pytest.mark.parametrize(
-    ("members", "pointer"),
-    [
-        ({"project": "a b"}, "/project"),
-        ({"payload": {"type": ""}}, "/type"),
-        ({"type": "x" * 129}, "/type"),
-        ({"type": "a\x85"}, "/type"),
-        ({"supersedes_key": "a\x00"}, "/supersedes_key"),
-        ({"priority": 101}, "/priority"),
-        ({"priority": True}, "/priority"),
-        ({"correlation_id": ""}, "/correlation_id"),
-        ({"ordering_key": "x" * 201}, "/ordering_key"),
-        ({"supersedes_key": "x" * 201}, "/supersedes_key"),
-        ({"idempotency_key": "x" * 129}, "/idempotency_key"),
-        ({"max_attempts": 0}, "/max_attempts"),
-        ({"delay_seconds": -1}, "/delay_seconds"),
-        ({"available_at": datetime(2031, 1, 1)}, "/available_at"),
-        ({"available_at": datetime(2031, 1, 1, tzinfo=UTC), "delay_seconds": 1}, "/available_at"),
-        ({"corrects": AGENT}, "/corrects"),
-        ({"report": ["claimed"]}, "/report"),
-        ({"payload": {"type": "t", "x": object()}}, "/payload"),
-    ],
-)
-def test_message_rejects_invalid_fields(members: dict[str, Any], pointer: str) -> None:
-    defaults: dict[str, Any] = {"project": "p", "payload": {"type": "t"}}
+def test_message_rejects_a_payload_that_is_not_json() -> None:
     with pytest.raises(ValidationFailed) as refused:
-        message([AGENT], **(defaults | members))
-    assert [fault["pointer"] for fault in refused.value.members["errors"]] == [pointer]
+        message([AGENT], payload={"x": object()})
+    assert [fault["pointer"] for fault in refused.value.members["errors"]] == ["/payload"]
 
 
 def test_message_validates_recipients_and_payload_size() -> None:
