@@ -5,13 +5,16 @@ commit. Start with `inbox`, which is the core.
 
 The packages form five layers. A package never imports from a layer above its own:
 
-    Administration   operations, reporting, erasure
-    Features         a2a, coordination, questions, schedules, sources, webhooks
-    Inbox            quarantine, inbox
-    Access           auth, accounts, permissions, audit
-    Foundation       notifications, egress, storage
+    Administration   operations, member_notifications, reporting, erasure
+    Features         a2a, callbacks, coordination, questions, schedules, sources
+    Inbox            bulk, quarantine, inbox
+    Access           members, auth, accounts, permissions, audit
+    Foundation       notifications, egress, storage, models
 
-Features do not import each other. `sources` are webhook sources, and `webhooks` are outbound.
+Features do not import each other. `sources` receives webhooks, and `callbacks` sends them.
+`notifications` wakes waiting agents, and `member_notifications` sends messages to people. The single
+modules, such as `lifecycle` (the state machine of events) and `errors`, belong to the foundation.
+The import rules in pyproject.toml enforce these layers.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,15 @@
-"""Database access: engines, transactions, table definitions and schema upgrades.
+"""Database access: engines, transactions, statements and schema upgrades.
 
 Read `transaction` first. It runs an operation in a transaction, retries it and calls its commit
-hooks. `engine` connects to MySQL, MariaDB or SQLite, `tables` defines the schema, and `application`
-lets operations join an application's own transaction. `mysql` holds optimisations for hot paths.
+hooks. The tables are defined in `restante.models`.
+
+    Connections      engine, url, diagnostics
+    Transactions     transaction, session, failures, application
+    Frequent work    group_commit, delivery_session, statements, sqlite_statements, key_list
+    Query helpers    clock, due, loading, lookups, numbering, pagination, prune, repeated_select,
+                     tenant_status, text
+    Schema upgrades  migrate, upgrade
+
+`application` lets operations join an application's own transaction. `mysql` holds the code for MySQL,
+MariaDB and OceanBase, including failover and the detection of lost commits.
 """
