@@ -155,7 +155,7 @@ class EventRow:
     state: int
     rank: int
     payload_bytes: int
-    claim_only: bool
+    is_assignment: bool
     has_task: bool
     # Times
     available_at: datetime
@@ -258,7 +258,7 @@ def _is_exempt(event: EventRow, trigger: Trigger, seen: State) -> bool:
     if trigger in (Trigger.CANCEL, Trigger.SUPERSEDE):
         return seen is State.CLAIMED  # The holder of a live lease may finish.
     if trigger is Trigger.COMMIT:
-        return event.first_claimed_at is not None or event.claim_only
+        return event.first_claimed_at is not None or event.is_assignment
     if trigger in (Trigger.RETRY, Trigger.ANSWER):  # Each ends only its own kind of delay.
         return awaits_answer(event) != (trigger is Trigger.ANSWER)
     if trigger is Trigger.REOPEN:  # An attempt may already have acted on the earlier answer.

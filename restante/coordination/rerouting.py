@@ -46,7 +46,7 @@ _UPDATE = update(Assignment).where(_HAS_ID)
 
 def update_assignments(session: Session, changes: Sequence[transitions.Change]) -> None:
     """Update the assignments whose events have ended. This is one of `EngineContext.followers`."""
-    ended = {c.row.event_id: c for c in changes if c.row.claim_only and c.state in ENDED_STATES}
+    ended = {c.row.event_id: c for c in changes if c.row.is_assignment and c.state in ENDED_STATES}
     if not ended:
         return
     query = select(AssignmentEvent.assignment_id, AssignmentEvent.event_id)
@@ -182,7 +182,7 @@ def _send_to_candidate(session: Session, row: Assignment, chosen: routing.Candid
     now = database_now(session)
     envelope = orjson.loads(row.envelope) | {"created_at": format_timestamp(now)}
     event = build_server_event(session, chosen.agent_id, row.project_id, envelope, row.payload, now)
-    event.expires_at, event.claim_only = row.deadline_at, True
+    event.expires_at, event.is_assignment = row.deadline_at, True
     event.original_id = row.event_id  # This link outlives the assignment.
     append_before_commit(session, event)
     event_id = event.event_id

@@ -78,8 +78,11 @@ class InboxEvent(Model):
     """A newer event with the same supersedes_key was published during the lease or the quarantine.
     """
     redriven: Mapped[bool] = mapped_column(server_default="0")
-    claim_only: Mapped[bool] = mapped_column(server_default="0")
-    """Set for assignments, which need an ack. Committing a cursor does not complete them."""
+    is_assignment: Mapped[bool] = mapped_column("claim_only", server_default="0")
+    """Set for assignments, which need an ack. Committing a cursor does not complete them.
+
+    `__table__` and the rows that are selected from it use the column's name, `claim_only`.
+    """
     has_task: Mapped[bool] = mapped_column(server_default="0")
     """Set for a message of an A2A task. The task follows the event's state."""
     resumable: Mapped[bool] = mapped_column(server_default="0")

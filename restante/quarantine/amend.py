@@ -71,7 +71,7 @@ def amend(
     row = locked.rows[event_id]
     if failures.find_superseded_by(session, event_id) is not None:
         raise redrive.Superseded
-    if row.claim_only:
+    if row.is_assignment:
         raise AssignmentNotAmendable
     redrive.check_recipient_exists(session, found.recipient_id)
     if not force:

@@ -78,7 +78,7 @@ class SelectedEventRow(NamedTuple):
     sequence_number: int
     key_hash: bytes | None
     ordering_sequence: int | None
-    claim_only: bool
+    is_assignment: bool
     superseded_by: bytes | None
     outcome: str
     head: int
@@ -221,7 +221,7 @@ def _select_quarantined(*conditions: ColumnElement[bool]) -> AnySelect:
             InboxEvent.sequence_number,
             InboxEvent.key_hash,
             InboxEvent.ordering_sequence,
-            InboxEvent.claim_only,
+            InboxEvent.is_assignment,
             EventFailure.superseded_by,
             OVERALL_OUTCOME,
             Inbox.head,
@@ -260,7 +260,7 @@ def _build_selection(
         frozenset(forgotten) - removed,
         capped,
         {r.event_id: r.recipient_id for r in rows},
-        frozenset(r.event_id for r in rows if r.claim_only) - removed,
+        frozenset(r.event_id for r in rows if r.is_assignment) - removed,
         removed,
         Counter(r.outcome for r in rows),
     )

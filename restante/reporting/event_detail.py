@@ -140,7 +140,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         has_trace=bool(failure.error and _load_trace(session, found)),
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
-        assigned=row.claim_only,
+        assigned=row.is_assignment,
         answered_by=load_answered_by(session, found.event_id),
         timeline=entries,
     )

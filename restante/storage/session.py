@@ -51,9 +51,9 @@ def _prepare_statement(state: ORMExecuteState) -> None:
         table = state.statement.table
         for instance in session.identity_map.values():
             if isinstance(instance, Model) and table.is_derived_from(instance.__table__):
-                session.expire(
-                    instance, [c.name for c in instance.__table__.c if not c.primary_key]
-                )
+                columns = [column for column in instance.__table__.c if not column.primary_key]
+                attributes = map(instance.__mapper__.get_property_by_column, columns)
+                session.expire(instance, [attribute.key for attribute in attributes])
 
 
 create_session: sessionmaker[Session] = sessionmaker(**SESSION_OPTIONS)

@@ -177,7 +177,7 @@ class BulkInsert:
 
     def __init__(self, model: type[Model], *columns: str, replace: bool = False) -> None:
         table, verb = model.__table__, "REPLACE" if replace else "INSERT"
-        names = ", ".join(f"`{table.c[name].name}`" for name in columns)
+        names = ", ".join(f"`{model.__mapper__.c[name].name}`" for name in columns)
         self._prefix = f"{verb} INTO {table.name} ({names}) VALUES "
         self._sqlite = f"{self._prefix}({','.join('?' * len(columns))})"
 

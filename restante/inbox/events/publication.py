@@ -269,7 +269,7 @@ class NewEvent:
     # The hash of the producer's id and `supersedes_key`.
     supersedes: bytes | None = None
     # True for a work assignment: only an ack completes it, and a cursor commit does not.
-    claim_only: bool = False
+    is_assignment: bool = False
     # True for an event beyond its project's `max_hops`, which starts in quarantine.
     quarantined: bool = False
     # True for a message of an A2A task.

@@ -61,7 +61,7 @@ def choose_delay(event: LockedEvent, trigger: Trigger) -> timedelta:
     backoff = EventOptions.load(event.options).backoff
     earlier_failures = max(event.attempts - 1, 0)
     chance = random.random()  # noqa: S311 - Jitter is not a secret.
-    if backoff is None and trigger is Trigger.FAIL and not event.claim_only:
+    if backoff is None and trigger is Trigger.FAIL and not event.is_assignment:
         longest = DEFAULT_DELAYS_SECONDS[min(earlier_failures, len(DEFAULT_DELAYS_SECONDS) - 1)]
         return timedelta(seconds=longest * (1 - DEFAULT_JITTER * (1 - chance)))
     base, maximum = backoff or SHORT_BACKOFF

@@ -11,6 +11,7 @@ from dataclasses import fields
 from typing import Any, Protocol
 
 from sqlalchemy import (
+    Column,
     ColumnElement,
     SQLColumnExpression,
     Table,
@@ -38,6 +39,7 @@ INBOX_TABLES = (InboxEvent.__table__, EventContent.__table__)
 
 _BY_PK = "FORCE INDEX (PRIMARY)"
 _BY_EVENT_ID = "FORCE INDEX (uq_restante_agent_inbox_event_id)"
+_ATTRIBUTE_NAMES = {column.name: name for name, column in InboxEvent.__mapper__.c.items()}
 
 
 class EventPosition(Protocol):
@@ -62,18 +64,23 @@ def columns_of(
     Raises:
         KeyError: A field has neither a column nor an expression.
     """
-    columns = {column.name: column for table in reversed(tables) for column in table.c} | others
+    columns = {_get_field_name(c): c for table in reversed(tables) for c in table.c} | others
     return [columns[field.name].label(field.name) for field in fields(row_type)]
 
 
 def missing_columns(*tables: Table) -> dict[str, SQLColumnExpression[Any]]:
     """Return NULL, 0 or false for each column that an event has only in other tables than these."""
     return {
-        column.name: null() if column.nullable else literal(0, column.type)
+        _get_field_name(column): null() if column.nullable else literal(0, column.type)
         for other in (ArchivedEvent.__table__, *INBOX_TABLES)
         for column in other.c
         if not any(column.name in table.c for table in tables)
     }
+
+
+def _get_field_name(column: Column[Any]) -> str:
+    """Return the name that a column has in row types, which follow the model's attributes."""
+    return _ATTRIBUTE_NAMES.get(column.name, column.name)
 
 
 def select_by_pk(*columns: Any) -> AnySelect:

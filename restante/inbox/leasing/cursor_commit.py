@@ -91,7 +91,7 @@ _PENDING_ROWS = (
         QueueEntry.rank == bindparam("rank_is"),
         QueueEntry.sequence_number <= bindparam("through"),
         InboxEvent.first_claimed_at.is_(None),
-        InboxEvent.claim_only.is_(False),
+        InboxEvent.is_assignment.is_(False),
     )
     .order_by(QueueEntry.sequence_number)
     .limit(MAX_EVENTS + 1)

@@ -27,4 +27,4 @@ def _is_at_risk(row: EventRow) -> bool:
 
 def _can_wait(row: EventRow) -> bool:
     # Assignments and tasks take a claim to mean that the work has started.
-    return not (_is_at_risk(row) or row.claim_only or row.has_task)
+    return not (_is_at_risk(row) or row.is_assignment or row.has_task)

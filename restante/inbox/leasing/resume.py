@@ -215,7 +215,7 @@ def _undo_lapse(
             session, row.event_id
         )
         # An assignment that has ended stays so until an ack, and would send no second report.
-        if was_reported and not row.claim_only:
+        if was_reported and not row.is_assignment:
             _withdraw_reports(session, lapse)
         transitions.change_states(session, [change], locked.keys, now)
     elif lapse.report_at is not None:

@@ -246,7 +246,7 @@ def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvent
     if skipped := [row for row in keyed if ordering.key_id(row) not in locked.keys]:
         # An application can hold a key for long, so acks and renewals do without it. Followers cannot.
         free_ids = {item.event_id for item in settlements if isinstance(item, Ack | Renew)}
-        free_ids -= {row.event_id for row in skipped if row.has_task or row.claim_only}
+        free_ids -= {row.event_id for row in skipped if row.has_task or row.is_assignment}
         waiting_ids = {row.event_id for row in skipped} - free_ids
         if not may_wait(session):
             blocked_ids |= waiting_ids

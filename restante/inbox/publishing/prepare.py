@@ -167,7 +167,7 @@ class _EventBuilder:
                 payload=publication.payload,
                 published=published,
                 supersedes=supersedes,
-                claim_only=publication.type == provenance.WORK_ASSIGNMENT,
+                is_assignment=publication.type == provenance.WORK_ASSIGNMENT,
                 quarantined=loop is not None,
                 has_task=publication.type == provenance.A2A_REQUEST,
             )

@@ -54,7 +54,7 @@ class _NewRow(NamedTuple):
     due_at: datetime | None
     key_hash: bytes | None
     ordering_sequence: int | None
-    claim_only: bool
+    is_assignment: bool
     has_task: bool
     claim_generation: int
     fence_base: int | None = None
@@ -151,7 +151,7 @@ def _build_row(
         due_at=None if event.quarantined else event.expires_at,
         key_hash=event.key_hash,
         ordering_sequence=event.ordering_sequence,
-        claim_only=event.claim_only,
+        is_assignment=event.is_assignment,
         has_task=event.has_task,
         claim_generation=event.claim_generation,
     )

@@ -84,7 +84,7 @@ def write_follow_ups(session: Session) -> None:
         return
     locked = lock_inboxes(session, {event.recipient_id for event in events})
     inboxes = {recipient_id: row for recipient_id, row in locked.items() if not row.closed}
-    if any(event.claim_only and event.recipient_id not in inboxes for event in events):
+    if any(event.is_assignment and event.recipient_id not in inboxes for event in events):
         raise RetryTransaction  # The chosen agent has just been removed. The retry chooses another.
     if events := [event for event in events if event.recipient_id in inboxes]:
         append(session, events, inboxes, max(event.available_at for event in events))

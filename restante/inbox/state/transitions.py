@@ -621,11 +621,11 @@ def _elapsed(moments: Sequence[datetime | None], now: datetime, unit: timedelta)
 
 
 def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
-    """Queue the changes to assignments (`claim_only`) and A2A tasks, and the ends of waits."""
+    """Queue the changes to assignments and A2A tasks, and the ends of waits."""
     followed = [
         c
         for c in changes
-        if c.row.claim_only
+        if c.row.is_assignment
         or c.row.has_task
         or (c.state in ENDED_STATES and c.row.claim_ended_by == ClaimEnd.ASKED)
         or (c.state in ENDED_STATES and _has_asker(not_null(c.row_with_content)))
