@@ -1,4 +1,4 @@
-"""A TCP relay that adds the delay of a network to connections on loopback."""
+"""A TCP proxy that adds the delay of a network to connections on loopback."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ MAX_CHUNKS_IN_TRANSIT = 1024
 
 
 @contextmanager
-def start_relay(target_port: int, folder: Path, *, port: int = 0) -> Iterator[int]:
-    """Relay connections to `target_port` in a new process, and yield the relay's port."""
+def start_proxy(target_port: int, folder: Path, *, port: int = 0) -> Iterator[int]:
+    """Forward connections to `target_port` in a new process, and yield the proxy's port."""
     with (
         socket.create_server(("127.0.0.1", port), backlog=LISTEN_BACKLOG) as listener,
-        start_process(lambda: asyncio.run(_serve(listener, target_port)), folder / "relay.log"),
+        start_process(lambda: asyncio.run(_serve(listener, target_port)), folder / "proxy.log"),
     ):
         yield listener.getsockname()[1]
 
 
-async def relay_connection(
+async def proxy_connection(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, target_port: int
 ) -> None:
     """Wait one round trip for TCP's handshake, and then forward data in both directions."""
@@ -41,7 +41,7 @@ async def relay_connection(
 
 async def _serve(listener: socket.socket, target_port: int) -> None:
     server = await asyncio.start_server(
-        lambda reader, writer: relay_connection(reader, writer, target_port),
+        lambda reader, writer: proxy_connection(reader, writer, target_port),
         sock=listener,
         backlog=LISTEN_BACKLOG,
     )

@@ -94,9 +94,9 @@ class Peer:
     def prepare_remote_worker(
         self, workload: Workload, folder: Path
     ) -> AbstractContextManager[WorkerQueue]:
-        """Create an empty queue for a worker with slow handlers, behind a relay that adds delay.
+        """Create an empty queue for a worker with slow handlers, behind a proxy that adds delay.
 
-        The worker calls its `Handler` at the start of each event. The relay logs to `folder`.
+        The worker calls its `Handler` at the start of each event. The proxy logs to `folder`.
         """
         raise NotImplementedError
 

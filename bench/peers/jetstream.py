@@ -18,7 +18,7 @@ from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, RetentionPolicy, StorageType
 
 from bench.harness.clients import new_key
-from bench.harness.network import start_relay
+from bench.harness.network import start_proxy
 from bench.harness.workload import Workload
 from bench.peers.base import (
     PASSWORD,
@@ -67,7 +67,7 @@ class JetStream(Peer):
             client = JetStreamClient(_build_url(port), self._name)
             client.work_concurrently(handle, workload, workload.slots * self.messages_per_slot)
 
-        with start_relay(self._port, folder) as port:
+        with start_proxy(self._port, folder) as port:
             yield self.prepare_worker()._replace(run_worker=run)
 
     def prepare_backlog(self, count: int) -> WorkerQueue:

@@ -19,7 +19,7 @@ from pathlib import Path
 import amqp
 import orjson
 
-from bench.harness.network import start_relay
+from bench.harness.network import start_proxy
 from bench.harness.workload import Workload
 from bench.peers.base import (
     PASSWORD,
@@ -80,7 +80,7 @@ class RabbitMQ(Peer):
             client = RabbitMQClient(port, self._name)
             client.work_concurrently(handle, workload, workload.slots * self.messages_per_slot)
 
-        with start_relay(self.port, folder) as port:
+        with start_proxy(self.port, folder) as port:
             yield self.prepare_worker()._replace(run_worker=run)
 
     def _is_ready(self) -> bool:

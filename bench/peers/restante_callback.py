@@ -15,7 +15,7 @@ import orjson
 import uvicorn
 
 from bench.harness.clients import PROJECT, Agent, HTTPConnection, new_key
-from bench.harness.network import start_relay
+from bench.harness.network import start_proxy
 from bench.harness.servers import RestanteServer
 from bench.harness.workers import wait_until
 from bench.harness.workload import Workload
@@ -55,7 +55,7 @@ class CallbackPeer(RestantePeer):
             self.approve(self.register(agent, max_in_flight=workload.slots))
             signal.pause()
 
-        with start_relay(port, folder, port=self.endpoint.port):
+        with start_proxy(port, folder, port=self.endpoint.port):
             try:
                 yield self._build_queue(agent)._replace(run_worker=run_endpoint)
             finally:

@@ -23,7 +23,7 @@ from bench.harness.clients import (
     new_key,
 )
 from bench.harness.databases import NAMES, read_settings
-from bench.harness.network import start_relay
+from bench.harness.network import start_proxy
 from bench.harness.servers import RestanteServer
 from bench.harness.workload import Workload
 from bench.peers.base import Handler, Peer, WorkerQueue
@@ -57,7 +57,7 @@ class RestantePeer(Peer):
     @contextmanager
     def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
         (agent,) = self.app.create_agents(1)
-        with start_relay(self.app.port, folder) as port:
+        with start_proxy(self.app.port, folder) as port:
             run = partial(self.run_workload, agent, f"http://127.0.0.1:{port}", workload)
             yield self._build_queue(agent)._replace(run_worker=run)
 

@@ -10,7 +10,7 @@ from typing import Any
 from blueprints.api_common.auth import Access
 from blueprints.api_common.call import LATENCY_START_KEY, ApiRequest, ApiResponse
 from restante.errors import InsufficientScope, NotFound, TooManyWaiting, Unauthenticated
-from restante.notifications.hub import Relay
+from restante.notifications.hub import ForwardingSubscription
 from restante.notifications.notify import OUTCOME
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
@@ -116,7 +116,7 @@ def wait_for_outcome(
     # Subscribe before the first attempt, so that no commit in between is missed.
     with (
         hub.subscribe(subject_id, [OUTCOME]) as subscription,
-        Relay(hub, call.principal.id, inbox_project_ids, subscription)
+        ForwardingSubscription(hub, call.principal.id, inbox_project_ids, subscription)
         if inbox_project_ids
         else nullcontext(),
     ):

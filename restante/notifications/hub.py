@@ -88,7 +88,7 @@ class Subscription:
         self._hub.remove(self)
 
 
-class Relay(Subscription):
+class ForwardingSubscription(Subscription):
     """A subscription that wakes another one, so that a subscriber can wait for two things."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The relay that adds a network's delay. Its delays are checked on a simulated clock."""
+"""The proxy that adds a network's delay. Its delays are checked on a simulated clock."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import socket
 from pathlib import Path
 from unittest.mock import Mock, patch
 
-from bench.harness.network import relay_connection, start_relay
+from bench.harness.network import proxy_connection, start_proxy
 from tests.support.ports import free_port, is_listening
 
 
@@ -40,14 +40,14 @@ def test_connecting_takes_a_round_trip_and_each_chunk_half_of_one() -> None:
         patch("asyncio.open_connection", return_value=(target, writer)),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
-        runner.run(relay_connection(client, writer, 0))
+        runner.run(proxy_connection(client, writer, 0))
     assert written_at_ms == {b"hello": 60, b"head": 120, b"body": 121, b"response": 220}
 
 
-def test_relay_forwards_data_and_its_end_in_both_directions(tmp_path: Path) -> None:
+def test_proxy_forwards_data_and_its_end_in_both_directions(tmp_path: Path) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
-        start_relay(listener.getsockname()[1], tmp_path) as port,
+        start_proxy(listener.getsockname()[1], tmp_path) as port,
         socket.create_connection(("127.0.0.1", port), timeout=30) as client,
     ):
         listener.settimeout(30)
@@ -60,15 +60,15 @@ def test_relay_forwards_data_and_its_end_in_both_directions(tmp_path: Path) -> N
                     assert received.read() == data
 
 
-def test_relay_closes_the_connection_if_the_target_is_down(tmp_path: Path) -> None:
+def test_proxy_closes_the_connection_if_the_target_is_down(tmp_path: Path) -> None:
     with (
-        start_relay(free_port(), tmp_path) as port,
+        start_proxy(free_port(), tmp_path) as port,
         socket.create_connection(("127.0.0.1", port), timeout=30) as client,
     ):
         assert client.recv(1) == b""
 
 
-def test_relay_stops_after_its_block(tmp_path: Path) -> None:
-    with start_relay(free_port(), tmp_path, port=free_port()) as port:
+def test_proxy_stops_after_its_block(tmp_path: Path) -> None:
+    with start_proxy(free_port(), tmp_path, port=free_port()) as port:
         assert is_listening(port)
     assert not is_listening(port)

@@ -211,7 +211,7 @@ def no_stale_settle(run: Run) -> Iterator[str]:
     tried = {
         (call.asked["event_id"], call.asked["generation"]): call.sent_at
         for call in run.of("delivery")
-        if call.outcome is Outcome.OK  # The relay acknowledges what its receiver has accepted.
+        if call.outcome is Outcome.OK  # The server acknowledges what its receiver has accepted.
     }
     first_asked: dict[tuple[str, int], int] = {}
     for call in run.of("ack", "release", "reject"):

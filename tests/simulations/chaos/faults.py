@@ -74,7 +74,7 @@ def web_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
 
 
 def maintenance_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
-    """SIGKILL to the maintenance: scavenger, retention, relay."""
+    """SIGKILL to the maintenance: scavenger, retention, callbacks."""
     system.maintainer.kill()
     yield
     system.start_maintainer()
@@ -111,7 +111,7 @@ def client_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[Non
     client.signal(signal.SIGCONT)
 
 
-def relay_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
+def callback_sender_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Kill the process that sends the next webhook, after the delivery and before its ack."""
     maintainers = [] if system.backend == "sqlite" else [system.maintainer.pid]
     receiver, lock, killed = system.webhooks.receiver, threading.Lock(), list[int]()
@@ -305,7 +305,7 @@ ANYWHERE: dict[str, Fault] = {
     "client killed": client_killed,
     "client terminated": client_terminated,
     "client stopped": client_stopped,
-    "relay killed": relay_killed,
+    "callback sender killed": callback_sender_killed,
     "receiver killed": receiver_killed,
     "webhook deleted": _end_webhook(CallbackTransition.REMOVE),
     "webhook rejected": _end_webhook(CallbackTransition.REJECT),
@@ -338,7 +338,7 @@ FAULTS_BY_BACKEND: dict[str, dict[str, Fault]] = {
     "cluster": ANYWHERE | WITH_DATABASE_SERVER | IN_A_GROUP,
 }
 CRASHES = (
-    "relay killed",
+    "callback sender killed",
     "receiver killed",
     "webhook deleted",
     "client killed",
