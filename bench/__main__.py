@@ -29,7 +29,7 @@ from bench.scenarios import (
     connected,
     idle,
     noisy_neighbor,
-    relays,
+    outbox_and_callback,
     replicas,
     returning,
     snapshot,
@@ -54,7 +54,7 @@ class Scenario(NamedTuple):
 
 SCENARIOS = {
     "worker": Scenario(worker.run, list(NAMES), list(PEERS)),
-    "relays": Scenario(relays.run, ["sqlite", "mariadb"]),
+    "outbox_and_callback": Scenario(outbox_and_callback.run, ["sqlite", "mariadb"]),
     "utilization": Scenario(utilization.run, ["sqlite", "mariadb"], ["nats", "rabbitmq"]),
     "replicas": Scenario(replicas.run, ["sqlite", "mariadb"]),
     "callback_wake": Scenario(callbacks.run_wake, ["sqlite", "mariadb"]),
@@ -134,7 +134,11 @@ def _make_parser() -> argparse.ArgumentParser:
             help=f"{meaning} (default: {','.join(default) or 'depends on the scenario'})",
         )
     add("--short", action="store_true", help="use one round and shorter measurements")
-    add("--rounds", type=int, help="rounds for worker, relays and latencies (default: 5)")
+    add(
+        "--rounds",
+        type=int,
+        help="rounds for worker, outbox_and_callback and latencies (default: 5)",
+    )
     add(
         "--seconds",
         type=float,

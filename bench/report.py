@@ -21,7 +21,15 @@ ROOT = Path(__file__).parents[1]
 RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
 PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
 CHART = ROOT / "docs/images/performance.svg"
-SCENARIOS = ("worker", "relays", "returning", "connected", "noisy_neighbor", "snapshot", "idle")
+SCENARIOS = (
+    "worker",
+    "outbox_and_callback",
+    "returning",
+    "connected",
+    "noisy_neighbor",
+    "snapshot",
+    "idle",
+)
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
 CPU_PARTS = ("client", "web", "database")
@@ -50,7 +58,9 @@ def build_files(results: Results) -> dict[Path, str]:
         "summary": format_summary(results),
         "worker": format_worker(worker),
         "latency": format_latency(worker),
-        "relays": format_relays(results["relays"]["results"]),
+        "outbox_and_callback": format_outbox_and_callback(
+            results["outbox_and_callback"]["results"]
+        ),
         "returning": format_returning(results["returning"]["results"]),
         "connected": format_connected(results["connected"]["results"]),
         "noisy_neighbor": format_noisy_neighbor(results["noisy_neighbor"]["results"]),
@@ -148,7 +158,7 @@ def format_latency(worker: Result) -> str:
     )
 
 
-def format_relays(results: Sequence[Result]) -> str:
+def format_outbox_and_callback(results: Sequence[Result]) -> str:
     """Format the rates of the outbox relay and of one callback, by database."""
     rows = [
         [f"{label}, {NAMES[result['kind']]}", _format_rate(result[key]), _format_cpu(result[key])]

@@ -29,7 +29,7 @@ from tests.support.tls_endpoint import TLSEndpoint
 
 def run(context: Context) -> Outcome:
     results = [_measure(context, backend) for backend in context.backends]
-    print(report.format_relays(results))
+    print(report.format_outbox_and_callback(results))
     return Outcome(results, [])
 
 
