@@ -11,10 +11,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from bench.peers.base import WorkerQueue
 from tests.support.processes import die_with_parent
+
+if TYPE_CHECKING:  # The peers import this module.
+    from bench.peers.base import WorkerQueue
 
 IDLE_SECONDS = 2.0
 """After this time without events, Restante's worker has left its long poll and needs its stream."""
