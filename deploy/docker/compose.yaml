@@ -19,7 +19,7 @@ x-restante: &restante
   security_opt: ["no-new-privileges:true"]
 
 services:
-  # Runs before each start. Migrations only add to the schema, so a running server keeps working.
+  # Runs before each start. A running server keeps working, unless the changelog says to stop it.
   migrate:
     <<: *restante
     build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
