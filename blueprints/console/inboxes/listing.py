@@ -227,10 +227,10 @@ class InboxQuery:
             reverse=self.reverse,
         )
 
-    def url(self, **extra: object) -> str:
-        """Return the table's URL with the current filter and order."""
+    def url(self, page: str | None = None, **extra: object) -> str:
+        """Return the table's URL with the current filter and order, for a page token if given."""
         path = url_for("console.inboxes.index")
-        return with_query(path, self.filters, self.order, extra)
+        return with_query(path, self.filters, self.order, {"page": page}, extra)
 
     def sort_url(self, column: Column) -> str:
         """Return the URL that sorts by a column, or reverses the order if it is already sorted by it."""
