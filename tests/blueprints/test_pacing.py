@@ -262,7 +262,7 @@ def test_cancelling_by_a_filter_examines_few_events_in_each_transaction(
     engine, search_envelope, totals = world.state.database.engine, Mock(return_value=0), [0]
     event.listen(engine, "checkout", lambda db, *_: db.create_function("instr", 2, search_envelope))
     event.listen(engine, "checkin", lambda *_: totals.append(search_envelope.call_count))
-    admin.call_json("POST", "admin/events/cancel", filter={"producer": "admin"}, reason="Faulty.")
+    admin.call_json("POST", "admin/events/cancel", filter={"sender": admin.id}, reason="Faulty.")
     engine.dispose()
     assert totals[-1] == 35
     assert max(after - before for before, after in pairwise(totals)) == 10

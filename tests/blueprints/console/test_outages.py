@@ -177,7 +177,7 @@ def test_alert_covers_the_whole_tenant_and_no_other(
 def test_paused_or_disabled_agent_has_no_outage(world: World, alice: Caller, action: str) -> None:
     report_outage(alice)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
-    browser.get(f"/inboxes/{alice.id}")
+    browser.get(f"/inboxes/{alice.id}/settings")
     browser.send(f"/inboxes/{alice.id}/{action}")
     assert not shows_outage(world, alice)
 

@@ -71,7 +71,10 @@ def test_killed_connection_is_discarded(database: TestDatabase, connection: Conn
 @pytest.mark.parametrize("sql_mode", ["TRADITIONAL", "NO_BACKSLASH_ESCAPES,ANSI_QUOTES"])
 def test_hostile_values_stay_values(connection: Connection, sql_mode: str) -> None:
     connection.exec_driver_sql(f"SET sql_mode = '{sql_mode}'")
-    session, bulk = Session(bind=connection), BulkInsert(Mock(__table__=SAMPLE), "content")
+    session, bulk = (
+        Session(bind=connection),
+        BulkInsert(Mock(__table__=SAMPLE, __mapper__=SAMPLE), "content"),
+    )
     query = select(SAMPLE).where(SAMPLE.c.content.in_(bindparam("v", expanding=True)))
     bulk.defer(session, [(value,) for value in HOSTILE])
     connection.execute(insert(SAMPLE), [{"content": value} for value in HOSTILE])

@@ -88,7 +88,9 @@ def test_insert_stores_what_the_cursor_stores(
     fill(connection, rows)
     expected = execute(connection, SELECT)
     execute(connection, "ROLLBACK")  # empties the table
-    BulkInsert(Mock(__table__=SAMPLE), *COLUMNS).defer(Session(bind=connection), rows)
+    BulkInsert(Mock(__table__=SAMPLE, __mapper__=SAMPLE), *COLUMNS).defer(
+        Session(bind=connection), rows
+    )
     assert execute(connection, SELECT) == expected == rows
 
 

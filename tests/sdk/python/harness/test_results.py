@@ -198,7 +198,7 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
         questions.answer(Mock(event_id=question_id), decision, response="Later.")
         assert error in str(station.wait(event_id).last_error)
         person.page = parse(person.http.get("/quarantine/redrive", params={"event": event_id}).text)
-        person.send("/quarantine/redrive", why="Test")
+        person.send("/quarantine/redrive", audit_reason="Test")
     wait_until(lambda: station.client.receipts.get(event_id).result == "Draft", "the result")
     assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
 

@@ -362,7 +362,7 @@ def test_javascript_progress_reaches_the_next_attempt(
         await new Agent(new Client(), (delivery) => {
           if (delivery.progress) return delivery.progress;
           assert.throws(() => delivery.report({a: "x".repeat(4096)}), /4104 bytes/);
-          assert.throws(() => delivery.report("half"), /JSON object/);
+          assert.throws(() => delivery.report(["half"]), /JSON object/);
           delivery.report({step: 3});
           return new Release({delaySeconds: 0});
         }).run({untilEmpty: true});
