@@ -97,7 +97,9 @@ def test_page_shows_only_the_latest_challenge(webhook: CallbackSetup) -> None:
     assert "Challenge passed" not in webhook.admin.page.one("ol", id="steps").text
     webhook.outside.receiver.answering = right()
     webhook.does(callback_id, "challenge")
-    page = webhook.page(callback_id)
+    webhook.page(callback_id)
+    history = webhook.admin.page.one("section", id="history").text
+    page = webhook.admin.page.text.replace(history, "")  # The history keeps the earlier failure.
     assert ("other than 200" in page, "Valid HMAC" in page) == (False, True)
 
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
+from restante.ids import Prefix, parse_id
+from restante.models.inbox import RefusalCause
+from restante.notifications.presence import Refusal, write_refusals
 from tests.blueprints.support.a2a import A2AClient, turn_on_a2a
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.assignments import assign
@@ -60,6 +64,8 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     assert change(admin, agent, description=marker, capabilities=[marker]).status_code == 200
     rows = [{"idempotency_key": marker, "error": marker}]
     agent.post("outbox-reports", {"outbox": marker, "unsent": 0, "poison": 1, "poison_rows": rows})
+    refusal = Refusal(parse_id(Prefix.AGENT, agent.id), RefusalCause.SIGNATURE, marker)
+    world.state.database.run(lambda session: write_refusals(session, {refusal: time.monotonic()}))
     for _ in range(2):  # The first round ends up in the archive.
         expire_by_retention(world, agent)
         peer.publish(agent, **marked(marker, ordering_key=marker))
