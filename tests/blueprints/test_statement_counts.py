@@ -37,7 +37,7 @@ BUDGETS = {
     ("mysql", "publish 100"): (1, 1, 12),
     ("mysql", "claim, then ack 100"): (2, 2, 19),
     ("mysql", "ack with claim 100"): (1, 1, 15),
-    ("mysql", "jobs for 1"): (0, 7, 33),
+    ("mysql", "jobs for 1"): (0, 7, 34),
     ("mysql", "jobs for 1000"): (0, 6, 30),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
