@@ -25,7 +25,13 @@ from restante.storage.mysql.batch import SEPARATOR
 from restante_server.leak_test.sandbox import Sandbox, expect
 
 CLAIM_INDEX = ["recipient_id", "project_id", "state", "rank", "sequence_number"]
-_DELETE = re.compile(r"\s*DELETE\s+FROM\s+[`\"]?(\w+)[`\"]?\s*(.*)", re.IGNORECASE | re.DOTALL)
+# This also matches the hints and the limit that `storage.mysql.rendering.render_delete` adds.
+_DELETE = re.compile(
+    r"""\s*(?:SET\ STATEMENT\ \S+\ FOR\ )?DELETE\s+(?:/\*.*?\*/\s+)?
+    FROM\s+[`"]?(?P<table>\w+)[`"]?
+    (?:\s+WHERE\s(?P<condition>.*?)(?:\sLIMIT\ \d+)?$)?""",
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+)
 _TRUNCATE_OR_DROP = re.compile(r"\s*(TRUNCATE|DROP)\b", re.IGNORECASE)
 # For each table, the condition that a row belongs to a quarantined event.
 _QUARANTINE_CONDITIONS = {
@@ -141,15 +147,12 @@ class DeletionMonitor:
         if _TRUNCATE_OR_DROP.match(statement):
             self.violations.append(statement[:200])
         match = _DELETE.match(statement)
-        if match is None or match[1] not in _QUARANTINE_CONDITIONS:
+        if match is None or match["table"] not in _QUARANTINE_CONDITIONS:
             return
         self.checked += 1
-        is_quarantined = _QUARANTINE_CONDITIONS[match[1]].format(state=State.QUARANTINED.value)
-        rest = match[2].strip()
-        where = f"WHERE {is_quarantined}"
-        if rest[:5].upper() == "WHERE":
-            where += f" AND ({rest[5:]})"
-        query = f"SELECT COUNT(*) FROM {match[1]} {where}"  # noqa: S608 - The statement comes from Restante.
+        table, is_deleted = match["table"], match["condition"] or "TRUE"
+        is_quarantined = _QUARANTINE_CONDITIONS[table].format(state=State.QUARANTINED.value)
+        query = f"SELECT COUNT(*) FROM {table} WHERE {is_quarantined} AND ({is_deleted})"  # noqa: S608 - The statement comes from Restante.
         cursor = connection.connection.dbapi_connection.cursor()
         for values in value_sets:
             # Without parameters, the driver does not interpret percent signs.

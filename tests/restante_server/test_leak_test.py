@@ -17,6 +17,7 @@ from restante.models.inbox import InboxEvent
 from restante.quarantine import redrive
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
+from restante.storage.prune import delete_rows
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.leak_test import run as leak_run
@@ -24,8 +25,8 @@ from restante_server.leak_test.run import CHECKS
 from restante_server.leak_test.sandbox import GuaranteeViolated, NotDisposable, create_sandbox
 from restante_server.leak_test.schema_checks import DeletionMonitor
 from tests.restante.mutants import in_place_of
-from tests.support.databases.per_worker import create_empty
-from tests.support.factories import enroll_tenant
+from tests.support.databases.per_worker import TestDatabase, create_empty
+from tests.support.factories import AgentInbox, enroll_tenant
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -129,6 +130,20 @@ def test_a_broken_build_is_caught(
     assert caught <= found.keys(), found
 
 
+@pytest.mark.all_databases
+def test_monitor_sees_a_quarantined_event_that_is_deleted_by_key(
+    database: TestDatabase, inbox: AgentInbox
+) -> None:
+    """Retention deletes in this way, for which each database has its own SQL."""
+    inbox.publish()
+    inbox.reject(inbox.take_one())
+    engine = make_engine(database.url)
+    monitor = DeletionMonitor(engine)
+    Database(engine).run(lambda session: delete_rows(session, InboxEvent.__table__))
+    engine.dispose()
+    assert len(monitor.violations) == 1
+
+
 SCHEMA_DAMAGE = {
     "claim_index": "ALTER TABLE restante_queue_entry DROP PRIMARY KEY",
     "unique_idempotency": "ALTER TABLE restante_publication_key DROP PRIMARY KEY",
@@ -140,7 +155,7 @@ SCHEMA_DAMAGE = {
 @pytest.mark.servers_only
 def test_damaged_schema_is_caught(engine: Engine) -> None:
     migrate.upgrade(engine, MIGRATIONS)
-    assert not leaks(engine).keys() & SCHEMA_DAMAGE.keys()
+    assert leaks(engine) == {}
     with engine.begin() as connection:
         for statement in SCHEMA_DAMAGE.values():
             connection.execute(text(statement))
