@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
+
 import pytest
 
 from tests.blueprints.support.resources import create_resources
@@ -19,10 +22,13 @@ def test_every_route_has_a_baseline_request(world: World) -> None:
     assert CALLS.keys() - there == set()
 
 
-def test_every_baseline_request_succeeds(world: World) -> None:
-    shared = create_resources(world, "acme", "shared")
-    for number, route in enumerate(routes(world.app)):
-        only_reads = route.method == "GET"
-        resources = shared if only_reads else create_resources(world, "acme", f"n{number}")
-        response = route.call(resources.caller(route), resources.ids)
-        assert response.status_code in (200, 201, 202), (str(route), response.text)
+def test_every_baseline_request_succeeds(world: World, world_database_url: str) -> None:
+    """Each request gets the same unused resources. Restoring them is faster than creating them."""
+    resources = create_resources(world, "acme", "alice")
+    file = world_database_url.removeprefix("sqlite:///")
+    with closing(sqlite3.connect(file)) as database, closing(sqlite3.connect(":memory:")) as saved:
+        database.backup(saved)
+        for route in routes(world.app):
+            response = route.call(resources.caller(route), resources.ids)
+            assert response.status_code in (200, 201, 202), (str(route), response.text)
+            saved.backup(database)

@@ -6,6 +6,7 @@ import re
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 import flask_migrate
@@ -19,6 +20,7 @@ from restante_server.migrate import migration_context, upgrade
 from tests.support.databases.per_worker import create_migrated
 from tests.support.databases.schemas import parts
 from tests.support.paths import ROOT
+from tests.support.serving import copy_sqlite_template
 
 pytestmark = pytest.mark.quick
 
@@ -30,6 +32,16 @@ OFFLINE_MIGRATIONS = ("0006", "0007", "0014", "0015", "0016", "0021", "0022")
 @pytest.fixture(scope="module")
 def migrated(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Engine]:
     engine = make_engine(create_migrated(backend, f"restante_{worker_name}_schema", worker_folder))
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def scratch(tmp_path: Path) -> Iterator[Engine]:
+    """Return a migrated SQLite database whose schema the test may change."""
+    url = f"sqlite:///{tmp_path / 'scratch.db'}"
+    copy_sqlite_template(url)
+    engine = make_engine(url)
     yield engine
     engine.dispose()
 
@@ -63,30 +75,28 @@ def test_names_are_prefixed_and_fit_the_mysql_limit() -> None:
 
 
 @pytest.mark.slow
-def test_autogenerate_ignores_foreign_tables_and_numbers_the_revision(tmp_path: Path) -> None:
+def test_autogenerate_ignores_foreign_tables_and_numbers_the_revision(
+    scratch: Engine, tmp_path: Path
+) -> None:
     migrations = shutil.copytree(MIGRATIONS, tmp_path / "migrations")
-    engine = make_engine(f"sqlite:///{tmp_path / 'shared.db'}")
-    head = upgrade(engine, migrations)
-    with engine.begin() as connection:
+    head = upgrade(scratch, migrations)
+    with scratch.begin() as connection:
         for name in ("project", "alembic_version", "restante_outbox", "restante_obsolete"):
             connection.exec_driver_sql(f"CREATE TABLE {name} (id INTEGER)")
-    with migration_context(engine, migrations):
+    with migration_context(scratch, migrations):
         flask_migrate.migrate(message="next")
-    engine.dispose()
     script = (migrations / "versions" / f"{int(head or 0) + 1:04}_next.py").read_text()
     assert re.findall(r"drop_table\('(\w+)'", script) == ["restante_obsolete"]
 
 
 @pytest.mark.slow
-def test_empty_migration_is_written_only_on_request(tmp_path: Path) -> None:
+def test_empty_migration_is_written_only_on_request(scratch: Engine, tmp_path: Path) -> None:
     migrations = shutil.copytree(MIGRATIONS, tmp_path / "migrations")
-    engine = make_engine(f"sqlite:///{tmp_path / 'current.db'}")
-    head = upgrade(engine, migrations)
-    with migration_context(engine, migrations):
+    head = upgrade(scratch, migrations)
+    with migration_context(scratch, migrations):
         flask_migrate.migrate(message="new")
         assert not list(migrations.glob("versions/*_new.py"))
         flask_migrate.revision(message="new")
-    engine.dispose()
     assert (migrations / "versions" / f"{int(head or 0) + 1:04}_new.py").exists()
 
 
@@ -101,8 +111,14 @@ def test_migrations_only_add(empty_database_url: str) -> None:
     """Release N must keep working on the schema of release N+1."""
     engine = make_engine(empty_database_url)
     before: dict[str, Shape] = {}
-    for file in schemas(engine):
-        after = shapes(engine)
+
+    @cache  # Reflection is slow, and a migration leaves most definitions as they are.
+    def read_once(table: str, *_definition: str) -> Shape:
+        return read_shape(engine, table)
+
+    for file in apply_migrations(engine):
+        tables = inspect(engine).get_table_names()
+        after = {table: read_once(table, *parts(engine, table)) for table in tables}
         if not file.startswith(OFFLINE_MIGRATIONS):
             for table, known in before.items():
                 assert list(known.narrowed(after[table])) == [], (file, table)
@@ -120,18 +136,15 @@ def test_migrations_only_add(empty_database_url: str) -> None:
         "ALTER TABLE restante_room ADD COLUMN size INTEGER CHECK (size > 0)",
     ],
 )
-def test_incompatible_schema_change_is_detected(tmp_path: Path, wrong: str) -> None:
-    engine = make_engine(f"sqlite:///{tmp_path / 'mail.db'}")
-    upgrade(engine, MIGRATIONS)
-    before = shapes(engine)["restante_room"]
-    with engine.begin() as connection:
+def test_incompatible_schema_change_is_detected(scratch: Engine, wrong: str) -> None:
+    before = read_shape(scratch, "restante_room")
+    with scratch.begin() as connection:
         connection.exec_driver_sql(wrong)
     assert list(before.narrowed(before)) == []
-    assert list(before.narrowed(shapes(engine)["restante_room"])) != []
-    engine.dispose()
+    assert list(before.narrowed(read_shape(scratch, "restante_room"))) != []
 
 
-def schemas(engine: Engine) -> Iterator[str]:
+def apply_migrations(engine: Engine) -> Iterator[str]:
     """Apply the migrations one at a time, yielding each file."""
     for file in sorted((MIGRATIONS / "versions").glob("[0-9]*.py")):
         upgrade(engine, MIGRATIONS, file.name.partition("_")[0])
@@ -140,11 +153,11 @@ def schemas(engine: Engine) -> Iterator[str]:
 
 @dataclass(frozen=True)
 class Shape:
-    """A table's columns and constraints (`list_constraints`)."""
+    """A table's columns, non-unique indexes and constraints."""
 
     columns: dict[str, str]
     indexes: set[str]
-    list_constraints: set[str]
+    constraints: set[str]
 
     def narrowed(self, after: Shape) -> Iterator[str]:
         """Return the changes in the later table that could break existing statements."""
@@ -155,24 +168,17 @@ class Shape:
             if "NOT NULL" in after.columns[name] and "DEFAULT" not in after.columns[name]:
                 yield f"column {name}: must be given"
         yield from (f"index {one}: gone" for one in self.indexes - after.indexes)
-        yield from self.list_constraints ^ after.list_constraints
+        yield from self.constraints ^ after.constraints
 
 
-def shapes(engine: Engine) -> dict[str, Shape]:
-    """Return the shape of every table."""
+def read_shape(engine: Engine, table: str) -> Shape:
     inspector = inspect(engine)
-    return {
-        table: Shape(
-            columns(inspector, table),
-            {
-                f"{one['name']} {one['column_names']}"
-                for one in inspector.get_indexes(table)
-                if not one["unique"]
-            },
-            list_constraints(inspector, table),
-        )
-        for table in inspector.get_table_names()
+    indexes = {
+        f"{index['name']} {index['column_names']}"
+        for index in inspector.get_indexes(table)
+        if not index["unique"]
     }
+    return Shape(columns(inspector, table), indexes, list_constraints(inspector, table))
 
 
 def columns(inspector: Inspector, table: str) -> dict[str, str]:

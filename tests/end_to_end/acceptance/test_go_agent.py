@@ -30,10 +30,11 @@ pytestmark = pytest.mark.slow
 def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     go = skip_if_unavailable(lambda: conda.program("go"))
     path = tmp_path_factory.mktemp("go") / "agent"
+    # A first build compiles the standard library, which is faster without optimization.
     subprocess.run(
-        [*go, "build", "-buildvcs=false", "-o", path],
+        [*go, "build", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-o", path],
         cwd=ROOT / "examples/go_agent",
-        env={**os.environ, "CGO_ENABLED": "0", "GOPROXY": "off"},
+        env={**os.environ, "CGO_ENABLED": "0", "GOPROXY": "off", "GOGC": "800"},
         check=True,
     )
     return path
