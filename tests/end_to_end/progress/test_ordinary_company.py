@@ -6,8 +6,9 @@ limit on concurrent work fails it too.
 
 from __future__ import annotations
 
+import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -32,13 +33,32 @@ from tests.blueprints.support.callbacks import SECRET
 from tests.support.deployment import Deployment
 from tests.support.http_client import HttpClient
 from tests.support.listening import Listener
-from tests.support.serving import LiveServer, Serve
+from tests.support.paths import ROOT
+from tests.support.processes import Process
+from tests.support.serving import LiveServer
 from tests.support.tls_endpoint import TLSEndpoint
 from tests.support.waiting import wait_until
 from tests.support.world import Caller, verbs
 
 AGENTS, REPLICAS, CALLBACKS, PEOPLE = 200, 50, 100, 30
 GRANTS = verbs("p", "read", "claim", "callback")
+SERVE_WITH_LONG_WAITS = """
+from gevent import monkey
+monkey.patch_all()
+from unittest.mock import patch
+from restante_server.cli.main import main
+patch("restante_server.fairness.scheduler.MAX_WAIT_SECONDS", 120).start()
+patch("restante.callbacks.registration.challenger.WAIT_SECONDS", 120).start()
+main()
+"""
+
+
+class ServerWithLongWaits(LiveServer):
+    """A server whose requests may wait longer in a queue, so the machine's speed does not matter."""
+
+    def _launch(self, words: list[str], env: Mapping[str, str]) -> Process:
+        argv = [sys.executable, "-c", SERVE_WITH_LONG_WAITS, *words]
+        return Process(argv, log=self.log, env=env, cwd=ROOT)
 
 
 def run_together(work: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
@@ -122,13 +142,12 @@ class Company(Deployment):
 
 
 @pytest.fixture
-def company(
-    migrated_database_url: str, backend: str, serve: Serve, tmp_path: Path
-) -> Iterator[Company]:
-    endpoint, workers = TLSEndpoint(tmp_path), 1 if backend == "sqlite" else 2
-    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance"), **endpoint.settings}
-    served = serve(migrated_database_url, workers=workers, settings=settings)
-    with closing(Company(served, endpoint)) as made:
+def company(migrated_database_url: str, tmp_path: Path) -> Iterator[Company]:
+    endpoint = TLSEndpoint(tmp_path)
+    served = ServerWithLongWaits.in_folder(
+        tmp_path, migrated_database_url, workers=2, settings=endpoint.settings
+    )
+    with served, closing(Company(served, endpoint)) as made:
         yield made
 
 

@@ -47,6 +47,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
         {"mode": "notify", "status": "removed", "due_at": None, "challenge_due_at": None},
     ],
     "device_authorization": [{"status": "approved"}],
+    "event_run": [{"report": "{}"}],
     "room": [{"skips": None}],
     "member_channel": [{"format": "ntfy", "history": b"{}"}],
     "memory_entry": [{"deleted_at": None}, {"value": None}],
