@@ -1,7 +1,7 @@
 """Download the programs that the slower tests need, so that no test spends its timeout on a download.
 
 Run it with `make test-tools`. Downloads go into the test cache (`RESTANTE_TEST_CACHE`, by default
-`~/.cache/restante-tests`). MariaDB, Chromium, Alertmanager and jq are instead installed with
+`~/.cache/restante-tests`). MariaDB, Chromium, Alertmanager, jq and iproute2 are instead installed with
 apt if they are missing and this runs as root. Tests that need an unavailable program are skipped with
 the reason, except in CI, where that is an error.
 """
@@ -41,10 +41,10 @@ from tests.support.programs.unavailable import Unavailable
 PARALLEL_DOWNLOADS = 8
 
 
-def ensure_jq() -> None:
-    """Install jq, which the documentation's shell examples use, if it is missing."""
-    if debian.on_path("jq") is None:
-        debian.install("jq")
+def ensure_program(name: str, package: str) -> None:
+    """Install a Debian package if its program is missing."""
+    if debian.on_path(name) is None:
+        debian.install(package)
 
 
 TOOLS: dict[str, Callable[[], object]] = {
@@ -52,7 +52,8 @@ TOOLS: dict[str, Callable[[], object]] = {
     "seekdb": seekdb.server_command,
     "node-postgres": node_postgres.install,
     "Chromium": chromium.program,
-    "jq": ensure_jq,
+    "jq": partial(ensure_program, "jq", "jq"),
+    "iproute2": partial(ensure_program, "ip", "iproute2"),
     "nginx": debian.nginx,
     "HAProxy": debian.haproxy,
     "Caddy": debian.caddy,

@@ -53,7 +53,8 @@ jobs:
     container:
       image: python:3.11-bookworm
       # --init reaps the orphans of processes that tests kill. Chromium needs more shared memory.
-      options: --init --shm-size=2g
+      # --privileged lets tests create network and mount namespaces, which Docker otherwise forbids.
+      options: --init --shm-size=2g --privileged
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
@@ -76,7 +77,7 @@ jobs:
     timeout-minutes: 120
     container:
       image: python:3.11-bookworm
-      options: --init --shm-size=2g
+      options: --init --shm-size=2g --privileged
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:

@@ -4,6 +4,11 @@ description: Install the databases, the browser and the other programs of the te
 runs:
   using: composite
   steps:
+    # The packaging tests run git as root, but the runner's user owns the checkout.
+    - name: Let git use the checkout
+      run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      shell: bash
+
     # This one runs npm and the tools. The SDK's tests also install the oldest and the newest
     # supported Node.js, which tests/support/programs/conda.py pins.
     - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
