@@ -1,4 +1,4 @@
-# Run `make` to list the targets. They need only Python 3.11 or newer, and install everything else.
+# Run `make` to list the targets. `serve`, `test` and `lint` need only Python 3.11 or newer.
 
 .DEFAULT_GOAL := help
 SHELL := /bin/sh
@@ -132,7 +132,7 @@ collected: venv
 	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
-bench: venv ## Run the benchmarks, in about 35 minutes
+bench: venv ## Run the benchmarks, in about an hour
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: size

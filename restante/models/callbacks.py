@@ -76,8 +76,8 @@ class DeliveryOutcome(StrEnum):
     ACCEPTED = "accepted"  # 202: the receiver settles the event later
     RELEASED = "released"  # the receiver returned the event to the inbox, without an error
     GONE = "gone"  # 410: the callback is suspended
-    REFUSED = "refused"  # a failure that uses an attempt
-    FAILED = "failed"  # a failure that uses no attempt
+    USES_ATTEMPT = "refused"  # a failure that counts against the event, such as a handler's error
+    USES_NO_ATTEMPT = "failed"  # a failure of the whole endpoint, such as a 503
     BLOCKED = "blocked"  # the URL is not allowed any more
 
     @property

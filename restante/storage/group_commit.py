@@ -4,9 +4,10 @@ A group operation is a plain function over a list of requests. Each process runs
 a time per operation and partition, such as a tenant. The requests that arrive meanwhile queue, and
 form the next group. An idle process starts a request at once.
 
-These transactions never wait for an inbox (see `may_wait`). The operation returns `Postponed` for a
-request whose inbox is locked, and the request moves to a queue for that inbox alone. If a group
-fails, each of its requests runs again in its own transaction.
+These transactions do not wait for an inbox (see `may_wait`). The operation returns `Postponed` for a
+request whose inbox is locked, and the request moves to a queue for that inbox alone, whose groups
+may wait. If a group fails, each of its requests runs again in its own transaction. Only `Overloaded`
+and `OutcomeUnknown` go straight to all of its requests.
 See docs/explanation/decisions.md#use-group-commit.
 """
 

@@ -23,16 +23,24 @@ session and never commit. These signals make an operation run again, so it must 
                       as the request assumed        `endpoint`      authorized again first.
 
 When the attempts run out, the caller gets `Overloaded`. A group that may not wait has one attempt,
-after which the first three signals act like `RunSeparately`. `OutcomeUnknown` is never retried,
-because the transaction may have committed. Operations do not see the attempt's number. They ask
-`is_retry`, `must_lock_in_order`, `may_wait_out_of_order`, `may_wait` or `must_queue_for_inbox`.
+after which the first three signals act like `RunSeparately`. `Database.run` never retries after
+`OutcomeUnknown`, because the transaction may have committed. Operations do not see the attempt's
+number. They ask `is_retry`, `must_lock_in_order`, `may_wait_out_of_order`, `may_wait` or
+`must_queue_for_inbox`.
 
-All code takes locks in this order, and in ascending key order within each step: signature nonces,
-the idempotency key, inbox rows, ordering-key rows, event rows by (recipient, sequence), all other
-rows, and finally the audit chains. A first attempt may lock out of order, but then it must not wait,
-because that could deadlock. A retry takes its locks in order and waits for them. There are two
-exceptions: a follow-up event, such as a delivery report, may wait for its inbox late (see
-`inbox.state.reports`), and a question may wait for its asker (see `inbox.state.saved_questions`).
+All code takes locks in this order, and in ascending key order within each step:
+
+1. Signature nonces, then the idempotency key. A webhook source's keys come after the inboxes.
+2. Inbox rows.
+3. Ordering-key rows.
+4. Event rows, by recipient and sequence number.
+5. The tenant, then all other rows. An insert also locks the rows of its foreign keys.
+6. The audit chains.
+
+A first attempt may lock out of order, but then it must not wait, because that could deadlock. A
+retry takes its locks in order and waits for them. There are two exceptions: a follow-up event, such
+as a delivery report, may wait for its inbox late (see `inbox.state.reports`), and a question may
+wait for its asker (see `inbox.state.saved_questions`).
 
 A claim locks its agent's throttle after the tasks that its settlements have changed, and before the
 tasks of the events that it takes. These cannot be the same task in two transactions, because ending
@@ -90,7 +98,8 @@ class TransactionState:
     Attributes:
         attempt: How often the transaction has been retried: 0 the first time it runs.
         may_wait: Whether the transaction may wait for an inbox that is locked.
-        holds_permit: Whether its request must give up its permit before such a wait.
+        holds_permit: Whether its request must give up its permit before such a wait. Permits limit
+            how many requests run at once (see `restante_server.fairness.scheduler`).
         before_commit: Hooks that write just before COMMIT, in order.
         before_commit_last: Hooks that write after all of `before_commit`.
         after_commit: Best-effort callbacks that run after COMMIT.
@@ -189,9 +198,9 @@ class InboxLocked(Exception):
 
 
 class RetryTransaction(Exception):
-    """A request to run the transaction again, because a concurrent one inserted the row first.
+    """A request to run the transaction again, because a concurrent one changed or locked a row.
 
-    The next attempt will find that row.
+    The next attempt reads the rows again, and waits for its locks.
     """
 
 
@@ -401,13 +410,18 @@ class Database:
                 result = self._run_and_commit(session, work)
             except PoolTimeout:
                 raise Overloaded from None
-            except (RetryTransaction, StaleDataError):  # A row was inserted or deleted meanwhile.
+            except (RetryTransaction, StaleDataError) as error:
                 _roll_back(session)
                 if not wait:
                     raise
                 retries += 1
                 if retries >= MAX_ATTEMPTS:
-                    raise Overloaded from None
+                    log.warning(
+                        "A transaction lost a race for a row in each of its attempts.",
+                        extra={"tag": "retries_exhausted", "attempts": retries},
+                        exc_info=True,
+                    )
+                    raise Overloaded from error
                 continue
             except DBAPIError as error:
                 _roll_back(session)

@@ -240,7 +240,7 @@ def explain_result(attempt: DeliveryAttempt) -> str:
         )
     if (
         attempt.status == HTTPStatus.SERVICE_UNAVAILABLE
-        and attempt.outcome is DeliveryOutcome.FAILED
+        and attempt.outcome is DeliveryOutcome.USES_NO_ATTEMPT
     ):
         return (
             "The endpoint or its proxy is unavailable. If the handler reported an outage, the "
@@ -254,9 +254,9 @@ _EXPLANATIONS = {
     DeliveryOutcome.ACCEPTED: "The endpoint accepted the event, and must acknowledge it through the API.",
     DeliveryOutcome.RELEASED: "The handler returned the event to the inbox, which used no attempt.",
     DeliveryOutcome.GONE: "This status tells Restante to suspend the callback.",
-    DeliveryOutcome.REFUSED: "The endpoint is up but failed for this event, which used one of its attempts. "
-    "After the last attempt, the event is quarantined.",
-    DeliveryOutcome.FAILED: "The request reached the endpoint or a proxy in front of it, which "
+    DeliveryOutcome.USES_ATTEMPT: "The endpoint is up but failed for this event, which used one of "
+    "its attempts. After the last attempt, the event is quarantined.",
+    DeliveryOutcome.USES_NO_ATTEMPT: "The request reached the endpoint or a proxy in front of it, which "
     "returned an error. This used no attempt. Check their logs.",
 }
 

@@ -36,11 +36,13 @@ def record_attempts(
     for request in requests:
         if request.is_challenge and request.challenge and request.challenge.reason:
             # A paused callback gets no deliveries, but an alert on this metric must stay on.
-            record_metric(session, EngineMetric.CALLBACK_TRIED, DeliveryOutcome.FAILED.value)
+            record_metric(
+                session, EngineMetric.CALLBACK_TRIED, DeliveryOutcome.USES_NO_ATTEMPT.value
+            )
         if request.ending is None:
             continue
         reply, outcome, event = request.ending.reply, request.ending.decision.outcome, request.event
-        has_error = outcome is DeliveryOutcome.REFUSED and reply.reported is not None
+        has_error = outcome is DeliveryOutcome.USES_ATTEMPT and reply.reported is not None
         attempt_id, source = new_id(), None
         rows.append(
             {

@@ -72,7 +72,9 @@ class DeliveryLoop:
             except (Overloaded, OutcomeUnknown):
                 if self._sender.clock() >= self._stops_at:
                     raise
-                self._woken.wait(DATABASE_RETRY_SECONDS)  # The results are kept until then.
+                # The results are kept until then. If they did commit, their claim generations keep
+                # the next exchange from settling an event twice.
+                self._woken.wait(DATABASE_RETRY_SECONDS)
                 continue
             for request in step.requests:
                 self._start(request)

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 
-from restante.callbacks.delivery.outcomes import HandlerOutcome
+from restante.callbacks.delivery.outcome_header import HandlerOutcome
 from restante.models.callbacks import NetworkCause
 
 MAX_DELAY_SECONDS = 14 * 60

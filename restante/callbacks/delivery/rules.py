@@ -15,7 +15,7 @@ from restante.inbox.leasing.settle import Reject, Release
 from restante.models.callbacks import DeliveryOutcome, NetworkCause
 
 EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
-USES_ATTEMPT, USES_NO_ATTEMPT = DeliveryOutcome.REFUSED, DeliveryOutcome.FAILED
+USES_ATTEMPT, USES_NO_ATTEMPT = DeliveryOutcome.USES_ATTEMPT, DeliveryOutcome.USES_NO_ATTEMPT
 
 
 class Effect(Enum):
@@ -34,8 +34,8 @@ class Decision(NamedTuple):
     effect: Effect | None
 
 
-def decide(reply: Reply, passes_challenge: Callable[[], bool]) -> Decision:
-    """Decide on a request that carried an event. `passes_challenge` sends the endpoint a challenge."""
+def decide(reply: Reply, send_challenge: Callable[[], bool]) -> Decision:
+    """Decide on a request that carried an event. `send_challenge` returns True if the endpoint passes."""
     if reply.status == 410:
         return Decision(DeliveryOutcome.GONE, Effect.SUSPEND)
     if answer := _read_answer(reply):
@@ -46,15 +46,15 @@ def decide(reply: Reply, passes_challenge: Callable[[], bool]) -> Decision:
         is_blocked = reply.cause is NetworkCause.BLOCKED
         return Decision(DeliveryOutcome.BLOCKED if is_blocked else USES_NO_ATTEMPT, Effect.PAUSE)
     if reply.status is None:  # The request timed out, or its connection was lost.
-        return Decision(USES_ATTEMPT, Effect.GO_ON if passes_challenge() else Effect.PAUSE)
-    if passes_challenge():
+        return Decision(USES_ATTEMPT, Effect.GO_ON if send_challenge() else Effect.PAUSE)
+    if send_challenge():
         return Decision(USES_ATTEMPT, Effect.GO_ON)
     return Decision(USES_NO_ATTEMPT, Effect.PAUSE)
 
 
 def decide_without_event(reply: Reply) -> Decision:
     """Decide on a notification or a test delivery, for which every failure is the endpoint's."""
-    decision = decide(reply, passes_challenge=lambda: False)
+    decision = decide(reply, send_challenge=lambda: False)
     return Decision(USES_NO_ATTEMPT, Effect.PAUSE) if decision.outcome is USES_ATTEMPT else decision
 
 

@@ -14,11 +14,11 @@ from sqlalchemy.orm import Session
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks.challenge import new_challenge
 from restante.callbacks.delivery import rules, scheduler
-from restante.callbacks.delivery.outcomes import OutcomeReader
+from restante.callbacks.delivery.outcome_header import OutcomeReader
 from restante.callbacks.delivery.reply import Reply
 from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, Request
 from restante.callbacks.delivery.scheduler import CallbackLease
-from restante.callbacks.delivery.sending import send_signed
+from restante.callbacks.delivery.signed_request import send_signed
 from restante.callbacks.headers import hide_values
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.secrets import CallbackSecrets
@@ -70,9 +70,9 @@ class Sender:
 
     def send(self, lease: CallbackLease, request: Request) -> None:
         """Send a request, and store its results in it. No transaction may be open."""
-        passes_challenge = partial(self._challenge, lease.callback, request)
+        send_challenge = partial(self._challenge, lease.callback, request)
         if request.is_challenge:
-            passes_challenge()
+            send_challenge()
             return
         with self.tracing(lease.callback, request) as traceparent:
             try:
@@ -82,7 +82,7 @@ class Sender:
             if request.event is None:
                 decision = rules.decide_without_event(reply)
             else:
-                decision = rules.decide(reply, passes_challenge)
+                decision = rules.decide(reply, send_challenge)
             request.ending = self.build_ending(request, reply, decision)
 
     def build_ending(self, request: Request, reply: Reply, decision: rules.Decision) -> Ending:

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import refund_claims
-from restante.callbacks.delivery.outcomes import describe_invalid_outcome
+from restante.callbacks.delivery.outcome_header import describe_invalid_outcome
 from restante.callbacks.delivery.pacing import compute_event_delay
 from restante.callbacks.delivery.reply import Reply
 from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, HeldEvent, Request
@@ -99,14 +99,15 @@ def _build_renewals(
 
 def _is_outage(ending: Ending) -> bool:
     outcome, effect = ending.decision
-    return outcome is not DeliveryOutcome.REFUSED and effect in (Effect.PAUSE, Effect.SLOW_DOWN)
+    uses_attempt = outcome is DeliveryOutcome.USES_ATTEMPT
+    return not uses_attempt and effect in (Effect.PAUSE, Effect.SLOW_DOWN)
 
 
 def _build_settlement(session: Session, request: Request) -> Settlement:
     event, ending = not_null(request.event), request.ending
     claim = event.event_id, event.generation
     if ending and event.has_ordering_key and ending.busy_seconds > TRANSIT_SECONDS:
-        uses_attempt = ending.decision.outcome is DeliveryOutcome.REFUSED
+        uses_attempt = ending.decision.outcome is DeliveryOutcome.USES_ATTEMPT
         return Abandon(*claim, math.ceil(ending.busy_seconds), uses_attempt=uses_attempt)
     if ending is None or ending.decision.effect in (None, Effect.SUSPEND):
         return Release(*claim, max(ending.busy_seconds if ending else 0, RELEASE_SECONDS))

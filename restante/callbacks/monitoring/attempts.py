@@ -55,7 +55,7 @@ class DeliveryAttempt:
     def reached_handler(self) -> bool:
         """Return whether the handler answered, with a result or with an error of its own."""
         has_error = self.error_code is not None or self.status in EVENT_ERROR_STATUSES
-        return self.succeeded or (self.outcome is DeliveryOutcome.REFUSED and has_error)
+        return self.succeeded or (self.outcome is DeliveryOutcome.USES_ATTEMPT and has_error)
 
     @property
     def succeeded(self) -> bool:
@@ -144,7 +144,7 @@ def _disclose(
         attempt_id=attempt.public_id,
         at=attempt.at,
         event_id=encode_id(Prefix.EVENT, attempt.event_id) if attempt.event_id else None,
-        outcome=DeliveryOutcome.FAILED if is_blocked else attempt.outcome,
+        outcome=DeliveryOutcome.USES_NO_ATTEMPT if is_blocked else attempt.outcome,
         status=attempt.status,
         duration_ms=attempt.duration_ms if with_cause or attempt.status is not None else None,
         attempt=attempt.attempt,

@@ -218,7 +218,7 @@ def _classify(
 
 
 def _classify_active(hook: Callback, latest: DeliveryAttempt | None, now: datetime) -> Condition:
-    used_attempt = latest is not None and latest.outcome is DeliveryOutcome.REFUSED
+    used_attempt = latest is not None and latest.outcome is DeliveryOutcome.USES_ATTEMPT
     if hook.is_paused or (hook.failures and not used_attempt):
         return Condition.FAILING
     if hook.challenge_reason is not None:

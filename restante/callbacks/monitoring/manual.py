@@ -21,7 +21,7 @@ from restante.callbacks import callbacks
 from restante.callbacks.delivery.attempt_log import build_attempt
 from restante.callbacks.delivery.excerpts import store_excerpt
 from restante.callbacks.delivery.rules import decide_without_event
-from restante.callbacks.delivery.sending import send_signed
+from restante.callbacks.delivery.signed_request import send_signed
 from restante.callbacks.delivery.signing import Message, build_message
 from restante.callbacks.monitoring.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.callbacks.secrets import CallbackSecrets

@@ -8,7 +8,7 @@ import orjson
 import pytest
 
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.delivery import sending
+from restante.callbacks.delivery import signed_request
 from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.exchange import Exchange
 from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
@@ -111,7 +111,7 @@ def test_error_before_the_call_releases_the_event(
     event_id = inbox.publish().event_id
     hooks.active(inbox)
     monkeypatch.setattr(
-        sending, "build_signed_headers", lambda *_, **__: int("nobody foresaw this")
+        signed_request, "build_signed_headers", lambda *_, **__: int("nobody foresaw this")
     )
     assert hooks.pass_once() == 1
     assert "nobody foresaw this" in caplog.text

@@ -86,20 +86,20 @@ def test_standard_webhooks_with_both_secrets() -> None:
         (299, DeliveryOutcome.DELIVERED),
         (202, DeliveryOutcome.ACCEPTED),
         (410, DeliveryOutcome.GONE),
-        (400, DeliveryOutcome.REFUSED),
-        (422, DeliveryOutcome.REFUSED),
-        (404, DeliveryOutcome.FAILED),
-        (499, DeliveryOutcome.FAILED),
-        (408, DeliveryOutcome.FAILED),
-        (429, DeliveryOutcome.FAILED),
-        (301, DeliveryOutcome.FAILED),
-        (304, DeliveryOutcome.FAILED),
-        (500, DeliveryOutcome.FAILED),
-        (599, DeliveryOutcome.FAILED),
+        (400, DeliveryOutcome.USES_ATTEMPT),
+        (422, DeliveryOutcome.USES_ATTEMPT),
+        (404, DeliveryOutcome.USES_NO_ATTEMPT),
+        (499, DeliveryOutcome.USES_NO_ATTEMPT),
+        (408, DeliveryOutcome.USES_NO_ATTEMPT),
+        (429, DeliveryOutcome.USES_NO_ATTEMPT),
+        (301, DeliveryOutcome.USES_NO_ATTEMPT),
+        (304, DeliveryOutcome.USES_NO_ATTEMPT),
+        (500, DeliveryOutcome.USES_NO_ATTEMPT),
+        (599, DeliveryOutcome.USES_NO_ATTEMPT),
     ],
 )
 def test_status_code_maps_to_outcome(status: int, outcome: DeliveryOutcome) -> None:
-    assert decide(Reply(status, 0), passes_challenge=lambda: False).outcome is outcome
+    assert decide(Reply(status, 0), send_challenge=lambda: False).outcome is outcome
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
+from restante.errors import Overloaded
 from restante.models.accounts import Tenant
 from restante.storage.session import UnflushedChanges
 from restante.storage.transaction import RetryTransaction, is_retry
@@ -73,3 +74,15 @@ def test_retry_starts_with_an_empty_session_and_commits_its_last_change(run: Run
 
     run(work)
     assert (len(loaded), run(load).max_pending) == (2, 1)
+
+
+def test_last_failed_attempt_is_logged_with_its_origin(
+    run: Run, caplog: pytest.LogCaptureFixture
+) -> None:
+    def lose_every_race(_session: Session) -> None:
+        raise RetryTransaction
+
+    with pytest.raises(Overloaded):
+        run(lose_every_race)
+    assert len(caplog.records) == 1
+    assert "lose_every_race" in caplog.text

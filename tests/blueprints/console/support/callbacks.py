@@ -118,7 +118,7 @@ def add_attempts(world: World, callback_id: str, *statuses: int, event_id: str =
             headers = {"Content-Type": "application/json", "webhook-id": event_id or callback_id}
             headers |= {"webhook-signature": "v1,c2lnbmF0dXJl"}
             reply = Reply(status, 0.04 + number % 7 / 90, request_headers=headers)
-            outcome = decide(reply, passes_challenge=lambda: False).outcome
+            outcome = decide(reply, send_challenge=lambda: False).outcome
             if outcome.is_success:
                 values |= {"failures": 0, "failing_since": None, "circuit": "closed"}
                 values |= {"delivered_at": at, "due_at": now}

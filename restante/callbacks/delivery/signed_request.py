@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 from datetime import timedelta
 
-from restante.callbacks.delivery.outcomes import ENVELOPE_BYTES, OUTCOME_HEADER, OutcomeReader
+from restante.callbacks.delivery.outcome_header import ENVELOPE_BYTES, OUTCOME_HEADER, OutcomeReader
 from restante.callbacks.delivery.reply import Reply, parse_retry_after
 from restante.callbacks.delivery.signing import Message, build_signed_headers
 from restante.callbacks.headers import hide_values
