@@ -50,7 +50,11 @@ CHECKSUMS = {
     "0020": {"sqlite": "573a4b9435d55114", "mysql": "64ff83778dbd1dde"},
     "0021": {"sqlite": "c1d96ee998577332", "mysql": "0cbb658365c71e40"},
     "0022": {"sqlite": "023bf568a929d820", "mysql": "023bf568a929d820"},
-    "0023": {"sqlite": "35bacd1f507580c4", "mysql": "93e13646160b9019"},
+    "0023": {
+        "sqlite": "35bacd1f507580c4",
+        "mysql": "93e13646160b9019",
+        "oceanbase": "49ac31ab8919d5fe",
+    },
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

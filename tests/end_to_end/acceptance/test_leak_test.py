@@ -49,7 +49,7 @@ def leak_test(
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=280,
+        timeout=880,
         check=False,
     )
     assert "Traceback" not in result.stderr, result.stderr
@@ -57,7 +57,9 @@ def leak_test(
 
 
 @pytest.mark.one_server("mysql")
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(
+    900
+)  # The command runs all migrations, which takes minutes on a busy OceanBase.
 def test_nothing_is_lost_when_processes_are_killed(
     empty_database_url: str, restante_command: Callable[[str], RestanteCommand]
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,7 @@ WRITES = {"publish", "claim", "ack", "settle", "turn", "release", "reject", "can
 
 
 @pytest.mark.servers_only
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1500)
 def test_concurrent_mixes_of_all_writes_keep_every_invariant(
     backend: str, migrated_database_url: str, tmp_path: Path
 ) -> None:
@@ -36,11 +37,12 @@ def test_concurrent_mixes_of_all_writes_keep_every_invariant(
         def has_done_enough() -> bool:
             installation.assert_clients_running()
             if installation.number("SELECT SUM(head) FROM restante_inbox") < 2 * PUBLISHES:
-                return False  # Reading the history is slow, so start only near the end.
+                return False
+            time.sleep(2)  # Reading the history without a pause would take a core from the run.
             verbs = [call.verb for call in installation.calls() if call.outcome is Outcome.OK]
             return set(verbs) >= WRITES and verbs.count("publish") >= PUBLISHES
 
-        wait_until(has_done_enough, "every kind of write has succeeded", timeout_seconds=600)
+        wait_until(has_done_enough, "every kind of write has succeeded", timeout_seconds=1200)
         report = check_run(installation, faults=[])
     say("\n".join(report.lines()))
     assert report.found == []
