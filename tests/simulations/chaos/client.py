@@ -19,6 +19,8 @@ from tests.simulations.chaos.history import Journal
 
 TIMEOUT_SECONDS = 4.0
 PAUSE_SECONDS = 0.2
+IN_FLIGHT_PAUSE_SECONDS = 3.0
+"""On a busy machine, faster retries would slow down the request that they are waiting for."""
 NO_RESPONSE = 0
 """The status of a request that got no response."""
 Answer = tuple[int, dict[str, Any]]
@@ -64,9 +66,10 @@ class RecordingClient:
 
     def pause(self, answer: Answer) -> None:
         """Sleep briefly, or longer after a failure."""
-        most = (
-            PAUSE_SECONDS if answer[0] in (NO_RESPONSE, 429, 500, 502, 503) else PAUSE_SECONDS / 10
-        )
+        status, body = answer
+        most = PAUSE_SECONDS if status in (NO_RESPONSE, 429, 500, 502, 503) else PAUSE_SECONDS / 10
+        if body.get("type") == "/problems/idempotency-in-flight":
+            most = IN_FLIGHT_PAUSE_SECONDS
         time.sleep(self.draw.uniform(0, most))
 
     def hang_up(self) -> None:
