@@ -141,10 +141,12 @@ def load_charts(
 def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
     """Return all charts by name. `latency` is empty for an inbox, which has no histogram."""
     total = time_series.sum_counts(points)
+    # The current step can have counts before it has a sample.
+    latest = next((point.sample for point in reversed(points) if point.sample), None)
 
     def sampled(label: str, style: str, attribute: str) -> Series:
         values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]
-        return Series(label, style, values, values[-1] if values else None)
+        return Series(label, style, values, attrgetter(attribute)(latest) if latest else None)
 
     def counted(label: str, style: str, read: Callable[[ActivityCounts], float | None]) -> Series:
         values = [read(p.counts) if p.counts else None for p in points]

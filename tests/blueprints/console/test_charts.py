@@ -1,4 +1,4 @@
-"""Test the tables behind the charts, the time to drain and number formats."""
+"""Test the tables behind the charts, and number formats."""
 
 from __future__ import annotations
 
@@ -31,6 +31,20 @@ def read_legend(browser: Browser, chart: str) -> list[str]:
 def read_column(browser: Browser, chart: str, column: int) -> list[str]:
     rows = browser.page.one("div", id=f"{chart}-data").one("tbody").all("tr")
     return [row.all("td")[column].text for row in rows]
+
+
+def test_legend_shows_the_last_sample_until_the_next_is_taken(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    alice.publish(bob)
+    sample(world)
+    world.pass_time(60)
+    alice.publish(bob)
+    complete(bob, 1)
+    make_job("history", world.state.database, counters=world.state.counters).run_once()
+    browser = signed_in(world)
+    browser.get("/overview?range=1h")
+    assert read_legend(browser, "depth")[0] == "Pending 1"
 
 
 @pytest.mark.slow
