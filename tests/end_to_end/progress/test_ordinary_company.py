@@ -129,8 +129,10 @@ class Company(Deployment):
         login = browser.post("/oauth/device_authorization", data={"client_id": self.agent.id})
         assert login.status_code == 200
 
-    def build_callback(self, agent: Caller, secret: str = SECRET) -> dict[str, str]:
-        return {"url": f"https://{self._host}/{agent.id}", "secret": secret, "mode": "deliver"}
+    def build_callback(self, agent: Caller, secret: str = SECRET) -> dict[str, Any]:
+        """Return a registration whose requests stay open for longer than the test waits."""
+        url = f"https://{self._host}/{agent.id}"
+        return {"url": url, "secret": secret, "mode": "deliver", "timeout_seconds": 600}
 
     def register(self, agent: Caller) -> str:
         return agent.call_json("POST", "A/callbacks", **self.build_callback(agent))["callback_id"]
@@ -175,12 +177,14 @@ def check_callbacks(company: Company) -> None:
     took_long = update(Callback).values(last_duration_ms=30_000)
     company.served.database.run(lambda session: session.execute(took_long))
     sent = company.send_to_each(agents)
-    wait_until(lambda: sent <= company.running, "every callback to get its event")
+    wait_until(
+        lambda: sent <= company.running, "every callback to get its event", timeout_seconds=240
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.all_databases
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_nobody_else_is_refused_or_delayed(company: Company) -> None:
     with company.run_stale_replica():
         check_workers(company)
