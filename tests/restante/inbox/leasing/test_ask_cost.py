@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from restante.inbox.leasing.settle import Ack
 from tests.databases.races.verbs import asking
 from tests.support.databases.statements import collect_statements
 from tests.support.factories import AgentInbox, Tenant, pass_time
@@ -34,14 +35,18 @@ def test_thousand_waits_cost_no_more_statements_than_one_for_a_week(
                 job.run_once()
         return statements
 
-    start_waits(inbox, expert, 1)
-    baseline = len(idle(1))
-    start_waits(inbox, expert, 999)
-    for _ in range(55):
-        statements = idle(3)
-        assert 0 < len(statements) <= baseline
-        assert not any(map(EVENT_WRITE.search, statements))
-    assert inbox.take() == []
-    assert any(map(EVENT_WRITE.search, idle(4)))
-    idle(0)  # One pass runs at most 600 timers of an inbox.
-    assert [e.json["answer"]["status"] for e in inbox.take(limit=1000)] == ["expired"] * 1000
+    def wait_for_a_week(count: int) -> int:
+        """Let `count` questions expire, and return the most statements that a pass ran before."""
+        start_waits(inbox, expert, count)
+        passes = [idle(3) for _ in range(55)]
+        assert not any(EVENT_WRITE.search(sql) for statements in passes for sql in statements)
+        assert inbox.take() == []
+        assert any(map(EVENT_WRITE.search, idle(4)))
+        idle(0)  # One pass runs at most 600 timers of an inbox.
+        events = inbox.take(limit=count, lease_seconds=3600)
+        assert [event.json["answer"]["status"] for event in events] == ["expired"] * count
+        inbox.settle(*(Ack(event.id, event.generation) for event in events))
+        return max(map(len, passes))
+
+    baseline = wait_for_a_week(1)
+    assert 0 < wait_for_a_week(1000) <= baseline
