@@ -21,9 +21,12 @@ ROOT = Path(__file__).parents[1]
 RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
 PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
 CHART = ROOT / "docs/images/performance.svg"
+CALLBACK_SCENARIOS = ("callback_wake", "callback_idle", "callback_hanging")
 SCENARIOS = (
     "worker",
     "outbox_and_callback",
+    "utilization",
+    *CALLBACK_SCENARIOS,
     "returning",
     "connected",
     "noisy_neighbor",
@@ -32,6 +35,7 @@ SCENARIOS = (
 )
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
+BROKERS = ("NATS JetStream", "RabbitMQ")
 CPU_PARTS = ("client", "web", "database")
 CHART_WIDTH, BARS_LEFT, BARS_WIDTH, ROW_HEIGHT = 720, 196, 420, 28
 
@@ -60,6 +64,10 @@ def build_files(results: Results) -> dict[Path, str]:
         "latency": format_latency(worker),
         "outbox_and_callback": format_outbox_and_callback(
             results["outbox_and_callback"]["results"]
+        ),
+        "utilization": format_utilization(results["utilization"]["results"]),
+        "callbacks": format_callbacks(
+            [result for name in CALLBACK_SCENARIOS for result in results[name]["results"]]
         ),
         "returning": format_returning(results["returning"]["results"]),
         "connected": format_connected(results["connected"]["results"]),
@@ -104,34 +112,32 @@ def format_conditions(results: Results) -> str:
 
 
 def format_summary(results: Results) -> str:
-    """Format each system's rate and latency, its time to catch up and the cost of idle agents."""
-    returning, connected = results["returning"]["results"], results["connected"]["results"]
+    """Format the utilization with slow handlers beside the rate and latency with an empty one."""
+    utilization = results["utilization"]["results"]
+    shares = {row["system"]: row["utilization"] for row in utilization["rows"]}
+    workers = {row["system"]: row for row in results["worker"]["results"]["rows"]}
+    wakes = {row["kind"]: row["callback_wake_ms"] for row in results["callback_wake"]["results"]}
 
-    def format_cell(scenario: Result, system: str, template: str) -> str:
-        cells = (template.format_map(row) for row in scenario["rows"] if row["system"] == system)
-        return next(cells, "-")
+    def format_row(title: str, rate: float, latency_ms: float) -> list[str]:
+        return [title, *map(_format_share, shares[title]), f"{rate:,.0f}", format_ms(latency_ms)]
 
-    return _format_table(
-        [
-            "System",
-            "Events per second",
-            "Publish to handler",
-            f"Catching up on {returning['events']:,} events",
-            f"{connected['agents']:,} idle agents",
-        ],
-        [
-            [
-                row["system"],
-                f"{row['rate']:,.0f}",
-                format_ms(row["idle_ms"]),
-                format_cell(returning, row["system"], "{last_seconds:,.1f} s"),
-                format_cell(
-                    connected, row["system"], "{memory_mib:,} MiB, {cpu_cores:.1%} of a core"
-                ),
-            ]
-            for row in _list_rows_with_latency(results["worker"]["results"])
-        ],
-    )
+    def format_worker_row(system: str, variant: str) -> list[str]:
+        worker = workers[system]
+        return format_row(f"{system}, {variant}", worker["rate"], worker["idle_ms"])
+
+    rows = []
+    for result in results["outbox_and_callback"]["results"]:
+        kind, rate = result["kind"], result["callback"]["rate"]
+        rows.append(format_worker_row(TITLES[kind], "Python worker"))
+        rows.append(format_row(f"{TITLES[kind]}, callback", rate, wakes[kind]))
+    rows += [format_worker_row(broker, "with prefetch") for broker in BROKERS]
+    header = [
+        "System",
+        *(f"Utilization, {_format_shape(shape)}" for shape in utilization["shapes"]),
+        "Events per second, empty handler",
+        "Publish to handler",
+    ]
+    return _format_table(header, rows)
 
 
 def format_worker(results: Result) -> str:
@@ -170,12 +176,9 @@ def format_outbox_and_callback(results: Sequence[Result]) -> str:
 
 def format_utilization(results: Result) -> str:
     """Format each system's utilization, with a column per shape. A failed trial has no figure."""
-    shapes = [f"{slots} slots, {seconds:g} s" for slots, seconds in results["shapes"]]
-    rows = [
-        [row["system"], *("-" if share is None else f"{share:.2f}" for share in row["utilization"])]
-        for row in results["rows"]
-    ]
-    return _join_blocks(_format_table(["System", *shapes], rows), _format_notes(results["notes"]))
+    rows = [[row["system"], *map(_format_share, row["utilization"])] for row in results["rows"]]
+    table = _format_table(["System", *map(_format_shape, results["shapes"])], rows)
+    return _join_blocks(table, _format_notes(results["notes"]))
 
 
 def format_callbacks(results: Sequence[Result]) -> str:
@@ -359,6 +362,15 @@ def _format_systems(results: Result, columns: Mapping[str, str]) -> str:
 def _format_rate(row: Result) -> str:
     """Format the median, and the range of the rounds."""
     return f"{row['rate']:,.0f} ({min(row['rates']):,} to {max(row['rates']):,})"
+
+
+def _format_shape(shape: Sequence[float]) -> str:
+    slots, seconds = shape
+    return f"{slots} handlers of {seconds:g} s"
+
+
+def _format_share(share: float | None) -> str:
+    return "-" if share is None else f"{share:.0%}"
 
 
 def _format_cpu(row: Result) -> str:

@@ -79,5 +79,5 @@ def test_worker_without_overhead_reaches_1(shape: str) -> None:
 def test_table_has_a_column_per_shape() -> None:
     rows = [{"system": "Queue", "utilization": [0.854, None]}]
     table = format_utilization({"shapes": [[10, 0.5], [100, 2.0]], "rows": rows, "notes": []})
-    assert "| System | 10 slots, 0.5 s | 100 slots, 2 s |" in table
-    assert "| Queue | 0.85 | - |" in table
+    assert "| System | 10 handlers of 0.5 s | 100 handlers of 2 s |" in table
+    assert "| Queue | 85% | - |" in table
