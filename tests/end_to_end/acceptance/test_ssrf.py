@@ -1,7 +1,7 @@
 """Test SSRF protection with a real server in a network where every address responds.
 
 DNS lookups and connections are real, and a listener records each connection. The tests need Linux
-with user namespaces.
+and are skipped if user namespaces are unavailable.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.end_to_end.acceptance.ssrf.program import (
 )
 from tests.restante.egress.canned import PUBLIC
 from tests.support.paths import ROOT
-from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.programs.unavailable import Unavailable
 from tests.support.vectors.ssrf import CASES, LITERALS, verdicts
 
 UNREACHABLE = "challenge-failed unreachable"
@@ -36,7 +36,10 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Any:
     """Run the SSRF program and return its results."""
     folder = tmp_path_factory.mktemp("internal")
     program = [sys.executable, "-m", "tests.end_to_end.acceptance.ssrf.program", folder]
-    command = skip_if_unavailable(lambda: inside(program))
+    try:
+        command = inside(program)
+    except Unavailable as error:  # a container may forbid them, CI's too
+        pytest.skip(str(error))
     done = subprocess.run(
         command,
         cwd=ROOT,

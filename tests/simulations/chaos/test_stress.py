@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
@@ -37,8 +36,7 @@ def test_concurrent_mixes_of_all_writes_keep_every_invariant(
         def has_done_enough() -> bool:
             installation.assert_clients_running()
             if installation.number("SELECT SUM(head) FROM restante_inbox") < 2 * PUBLISHES:
-                return False
-            time.sleep(2)  # Reading the history without a pause would take a core from the run.
+                return False  # Reading the history is slow, so start only near the end.
             verbs = [call.verb for call in installation.calls() if call.outcome is Outcome.OK]
             return set(verbs) >= WRITES and verbs.count("publish") >= PUBLISHES
 
