@@ -13,7 +13,7 @@ from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.jobs import make_job
 
 JOBS = ("timers", "retention", "cleanup")
-EVENT_WRITE = re.compile(r"(UPDATE|INTO|DELETE FROM) restante_(agent_inbox|event_|\w+_entry)")
+EVENT_WRITE = re.compile(r"(UPDATE|INTO|DELETE .*?FROM) restante_(agent_inbox|event_|\w+_entry)")
 
 
 def start_waits(inbox: AgentInbox, expert: AgentInbox, count: int) -> None:
