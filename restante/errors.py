@@ -106,15 +106,22 @@ class Unauthenticated(RestanteError):
         reason: The cause, for the audit log. It is not sent to the caller.
         presented: Whether the request had a token at all.
         bearer: The public id in a token that this server issued but that is no longer valid.
+        credential_kind: The kind of the credential that this token was issued for, if it is known.
     """
 
     def __init__(
-        self, reason: str = "missing", *, presented: bool = False, bearer: str | None = None
+        self,
+        reason: str = "missing",
+        *,
+        presented: bool = False,
+        bearer: str | None = None,
+        credential_kind: str | None = None,
     ) -> None:
         super().__init__()
         self.reason = reason
         self.presented = presented
         self.bearer = bearer
+        self.credential_kind = credential_kind
 
 
 class TenantSuspended(Unauthenticated):

@@ -280,7 +280,10 @@ class Authenticator:
         if reason == token_state.TENANT_SUSPENDED:
             raise TenantSuspended(claims.public_id)
         if reason is not None:
-            raise Unauthenticated(reason, presented=True, bearer=claims.public_id)
+            kind = state.account.credential_kind if state.account else None
+            raise Unauthenticated(
+                reason, presented=True, bearer=claims.public_id, credential_kind=kind
+            )
         account = not_null(state.account)
         revision = snapshot.projects_revisions[claims.credential_id]
         projects = self._get_projects(session, account.tenant_id, revision)

@@ -18,7 +18,7 @@ from restante.auth.signatures import errors
 from restante.errors import InsufficientScope, RestanteError, Unauthenticated
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client, ClientStatus
-from restante.models.auth import PUBLIC_JWK, Credential, Login, RefreshToken
+from restante.models.auth import CLIENT_SECRET, DEVICE, PUBLIC_JWK, Credential, Login, RefreshToken
 from restante.models.inbox import RefusalCause
 from restante.notifications.presence import Refusal
 from restante.permissions.principal import ActionNotAllowed
@@ -26,7 +26,12 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.tokens import hash_secret
 
-_REVOCATIONS = (token_state.CREDENTIAL_REVOKED, token_state.TOKEN_REVOKED)
+# An old token and a request for a new one get the same cause, so their order does not matter.
+_REVOCATION_CAUSES = {
+    CLIENT_SECRET: RefusalCause.REVOKED_SECRET,
+    PUBLIC_JWK: RefusalCause.REVOKED_KEY,
+    DEVICE: RefusalCause.ENDED_LOGIN,
+}
 
 
 def explain_request_error(client_id: str, error: RestanteError) -> Refusal | None:
@@ -34,7 +39,9 @@ def explain_request_error(client_id: str, error: RestanteError) -> Refusal | Non
     if (agent_id := decode_id(Prefix.AGENT, client_id)) is None:
         return None
     match error:
-        case Unauthenticated() if error.reason in _REVOCATIONS:
+        case Unauthenticated(reason=token_state.CREDENTIAL_REVOKED, credential_kind=str(kind)):
+            cause, detail = _REVOCATION_CAUSES[kind], ""
+        case Unauthenticated(reason=token_state.TOKEN_REVOKED):
             cause, detail = RefusalCause.REVOKED_TOKEN, ""
         case errors.SignatureMissing():
             cause, detail = RefusalCause.UNSIGNED, ""

@@ -65,9 +65,6 @@ class _Throttle(Generic[T]):
         self.pending: dict[bytes, T] = {}
         self._taken_at: dict[bytes, float] = {}
 
-    def has_recent(self, client_id: bytes) -> bool:
-        return client_id in self.pending or client_id in self._taken_at
-
     def take(self, now: float) -> dict[bytes, T]:
         self._taken_at = {
             id_: at for id_, at in self._taken_at.items() if at + WRITE_INTERVAL_SECONDS > now
@@ -105,17 +102,10 @@ class PresenceBuffer:
             self._refusals.pending.pop(agent_id, None)
 
     def record_refusal(self, refusal: Refusal) -> None:
-        """Record that the server has refused an agent, in place of any earlier refusal.
-
-        A revoked token follows from a revoked secret or an ended login. So a request that still
-        uses the old token does not replace a cause that was just recorded.
-        """
+        """Record that the server has refused an agent, in place of any earlier refusal."""
         if is_self_test(refusal.agent_id):
             return
         with self._lock:
-            is_symptom = refusal.cause is RefusalCause.REVOKED_TOKEN
-            if is_symptom and self._refusals.has_recent(refusal.agent_id):
-                return
             self._refusals.pending[refusal.agent_id] = refusal, time.monotonic()
 
     def record_refused_publish(self, service_id: bytes, key: str, error: str) -> None:

@@ -6,12 +6,11 @@ from typing import Any
 
 from sqlalchemy import select
 
-from restante.models.inbox import Presence, RefusalCause
+from restante.models.inbox import Presence
 from restante.notifications.presence import (
     MAX_ROWS,
     WRITE_INTERVAL_SECONDS,
     PresenceBuffer,
-    Refusal,
     write_presence,
 )
 from tests.support.clock import FakeClock
@@ -49,17 +48,6 @@ def test_agent_is_recorded_at_most_every_ten_seconds() -> None:
     clock.now += WRITE_INTERVAL_SECONDS
     assert list(notes.take()) == [ME]
     assert list(notes.take()) == []
-
-
-def test_revoked_token_does_not_replace_its_cause() -> None:
-    notes = PresenceBuffer(clock=FakeClock())
-    cause, unrelated = (
-        Refusal(ME, RefusalCause.ENDED_LOGIN),
-        Refusal(OTHER, RefusalCause.REVOKED_TOKEN),
-    )
-    for refusal in (cause, Refusal(ME, RefusalCause.REVOKED_TOKEN), unrelated):
-        notes.record_refusal(refusal)
-    assert list(notes.take_refusals()) == [cause, unrelated]
 
 
 def test_agents_are_written_in_bounded_batches() -> None:

@@ -12,12 +12,13 @@ from uuid import uuid4
 import pytest
 from joserfc import jwt
 from joserfc.jwk import ECKey
+from sqlalchemy import update
 
 from restante.accounts.credentials import mark_revoked
 from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.ids import Prefix, parse_id
-from restante.models.auth import Credential
+from restante.models.auth import CLIENT_SECRET, DEVICE, PUBLIC_JWK, Credential
 from restante.models.inbox import RefusalCause
 from restante.notifications.presence import Refusal, write_claims, write_refusals
 from restante.reporting import alerts
@@ -92,12 +93,36 @@ def test_notice_lasts_until_the_next_claim(
     assert ALERT not in read_alerts(admin)
 
 
-def test_revoked_token_and_secret_are_named(world: World, admin: Browser, bob: Caller) -> None:
+def test_revoked_secret_is_named(world: World, admin: Browser, bob: Caller) -> None:
     revoke_credentials(world, bob)
-    bob.post("A/inbox/claim")
-    assert "behind its token was rotated or revoked" in read_notice(admin, bob)
     bob.request_token()
     assert "client secret was rotated or revoked" in read_notice(admin, bob)
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [
+        (CLIENT_SECRET, "its client secret was rotated or revoked"),
+        (PUBLIC_JWK, "its key was revoked"),
+        (DEVICE, "its login has ended"),
+    ],
+)
+def test_old_token_names_its_revoked_credential(
+    world: World, admin: Browser, bob: Caller, kind: str, text: str
+) -> None:
+    own_credentials = update(Credential).filter_by(principal_id=parse_id(Prefix.AGENT, bob.id))
+    world.state.database.run(lambda s: s.execute(own_credentials.values(kind=kind)))
+    revoke_credentials(world, bob)
+    assert bob.post("A/inbox/claim").status_code == 401
+    assert text in read_notice(admin, bob)
+
+
+def test_revoked_token_of_a_valid_secret_is_named(
+    world: World, admin: Browser, bob: Caller
+) -> None:
+    world.client.post("/oauth/revoke", data={"token": bob.token}, auth=(bob.id, bob.secret))
+    assert bob.post("A/inbox/claim").status_code == 401
+    assert "its access token was revoked" in read_notice(admin, bob)
 
 
 def test_assertion_counts_only_with_the_agents_key(
