@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import re
 
 import pytest
 
 from restante.inbox.leasing.settle import Ack
+from restante.notifications import tailer
 from tests.databases.races.verbs import asking
 from tests.support.databases.statements import collect_statements
 from tests.support.factories import AgentInbox, Tenant, pass_time
@@ -24,8 +26,10 @@ def start_waits(inbox: AgentInbox, expert: AgentInbox, count: int) -> None:
 
 @pytest.mark.long_simulation(reason="simulates 1,000 waits for a week")
 def test_thousand_waits_cost_no_more_statements_than_one_for_a_week(
-    inbox: AgentInbox, tenant: Tenant
+    inbox: AgentInbox, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The setup's notifications expire by the real clock. On a slow machine, a pass would delete them.
+    monkeypatch.setattr(tailer, "RETENTION_SECONDS", math.inf)
     expert, jobs = tenant.agent(), [make_job(name, inbox.database) for name in JOBS]
 
     def idle(hours: int) -> list[str]:
