@@ -38,7 +38,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Any:
     program = [sys.executable, "-m", "tests.end_to_end.acceptance.ssrf.program", folder]
     try:
         command = inside(program)
-    except Unavailable as error:  # a container may forbid them, CI's too
+    except Unavailable as error:  # A container may forbid user namespaces, also in CI.
         pytest.skip(str(error))
     done = subprocess.run(
         command,
