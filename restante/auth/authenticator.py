@@ -263,7 +263,11 @@ class Authenticator:
         may_pass = error.reason in (access_tokens.ISSUED_LATER, token_state.TENANT_SUSPENDED)
         if not may_pass and not (error.reason == token_state.PRINCIPAL_GONE and is_disabled):
             token.rejection = partial(
-                Unauthenticated, error.reason, presented=True, bearer=error.bearer
+                Unauthenticated,
+                error.reason,
+                presented=True,
+                bearer=error.bearer,
+                credential_kind=error.credential_kind,
             )
         if error.reason == token_state.KEY_REMOVED:
             # Whoever has stolen the key must not be able to cause a query with each new token.

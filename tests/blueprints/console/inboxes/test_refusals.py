@@ -117,6 +117,17 @@ def test_old_token_names_its_revoked_credential(
     assert text in read_notice(admin, bob)
 
 
+def test_claim_with_a_token_that_was_refused_before_raises_the_notice(
+    world: World, admin: Browser, bob: Caller
+) -> None:
+    """The server remembers an invalid token, and then refuses it without reading the database."""
+    revoke_credentials(world, bob)
+    assert bob.post("events", {"recipients": [bob.id], "payload": {}}).status_code == 401
+    assert read_notice(admin, bob) == ""
+    assert bob.post("A/inbox/claim").status_code == 401
+    assert "client secret was rotated or revoked" in read_notice(admin, bob)
+
+
 def test_revoked_token_of_a_valid_secret_is_named(
     world: World, admin: Browser, bob: Caller
 ) -> None:
