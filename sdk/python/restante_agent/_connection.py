@@ -69,8 +69,9 @@ class ConnectionSettings:
                 )
             # The server does not reveal whether a client is disabled or its secret is wrong.
             return (
-                "The agent or service may be disabled or removed. If it is active, check that"
-                f" RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET belong to the server at {self.url}."
+                "The secret may have been rotated or revoked, or the agent or service may be"
+                " disabled or removed. Otherwise, check that RESTANTE_CLIENT_ID and"
+                f" RESTANTE_CLIENT_SECRET belong to the server at {self.url}."
             )
         if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
             return (
