@@ -25,6 +25,7 @@ from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.system import MachineLoad
 from bench.peers import PEERS
 from bench.scenarios import (
+    callback_timeouts,
     callbacks,
     connected,
     idle,
@@ -60,6 +61,7 @@ SCENARIOS = {
     "callback_wake": Scenario(callbacks.run_wake, ["sqlite", "mariadb"]),
     "callback_idle": Scenario(callbacks.run_idle, ["sqlite", "mariadb"]),
     "callback_hanging": Scenario(callbacks.run_hanging, ["sqlite", "mariadb"]),
+    "callback_timeouts": Scenario(callback_timeouts.run, ["sqlite"]),
     "returning": Scenario(returning.run, ["sqlite"], ["nats"]),
     "connected": Scenario(connected.run, ["sqlite"], ["nats"], tuned=False),
     "idle": Scenario(idle.run, list(NAMES), tuned=False),

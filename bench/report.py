@@ -188,6 +188,7 @@ def format_callbacks(results: Sequence[Result]) -> str:
         "callback_wake_ms": "Time to wake a callback",
         "hanging_median_ms": "Time to wake a callback while {hanging} endpoints hang",
         "hanging_max_ms": "Slowest event while {hanging} endpoints hang",
+        "timeouts_utilization": "Utilization when one slow handler in twenty times out",
         "empty_cpu_cores": "CPU, no callbacks",
         "idle_cpu_cores": "CPU, {callbacks:,} idle callbacks",
     }

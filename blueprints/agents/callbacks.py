@@ -64,22 +64,22 @@ class CheckCallbackUrlRequest(RequestModel):
 
 
 class CreateCallbackRequest(RequestModel):
-    """A callback to create."""
+    """A callback to create or update. The defaults apply only to a new callback."""
 
     url: str = Field(description="The HTTPS URL that the server posts to.")
     secret: str = Field(
         description="The secret for signing deliveries and verifying the challenge. "
         f"Create one with `{CREATE_SECRET}`."
     )
-    mode: Literal["notify", "deliver"] = Field(
-        default="deliver",
+    mode: Literal["notify", "deliver"] | None = Field(
+        default=None,
         description="`notify` sends a notification when events are available. `deliver` claims "
-        "the events and sends them.",
+        "the events and sends them. Defaults to `deliver`.",
     )
     projects: Projects | None = Field(
         default=None,
-        description="The projects to cover. Defaults to all projects in which the agent has the "
-        "`callback` grant.",
+        description="The projects to cover. Defaults to null, which selects all projects in which "
+        "the agent has the `callback` grant.",
     )
     max_in_flight: MaxInFlight | None = Field(
         default=None,
@@ -141,9 +141,10 @@ def check_callback_url(
     "the server saves the callback and returns 422 `challenge-failed`. Retry the challenge, or "
     "register again. A new URL replaces the callbacks that never passed.\n\n"
     "Registering the same URL again updates its callback and keeps the ID. Only a new `mode` or "
-    "other `projects` need approval again. A new `secret` starts a rotation. Omitted limits and "
-    "headers keep their values. If the challenge fails, a callback that has passed before is "
-    "unchanged. A registration never ends a suspension or a rejection.\n\n"
+    "other `projects` need approval again. A new `secret` starts a rotation. An omitted field "
+    "keeps its value. If the challenge fails, a callback that has passed before keeps its settings, "
+    "and an approved one pauses until it passes a challenge. A registration never ends a "
+    "suspension or a rejection.\n\n"
     "Unapproved callbacks may fail 8 challenges an hour each, and 10 per host. Further ones "
     "return 429.",
     examples={
@@ -168,11 +169,13 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
     projects = _authorize_projects(call, body.projects)
     config = manage.CallbackConfig(
         _check_url_and_audit(call, body.url),
-        CallbackMode(body.mode),
+        CallbackMode(body.mode or CallbackMode.DELIVER),
         projects,
         body.max_in_flight,
         body.timeout_seconds,
         body.headers,
+        keeps_mode=body.mode is None,
+        keeps_projects="projects" not in body.model_fields_set,
     )
     header_value = idempotency_key(call.http_request)
     key = None if header_value is None else RegistrationKey(header_value, hash_request(call))
@@ -294,7 +297,8 @@ class DeleteCallbackResponse(ResponseModel):
     summary="Retry a callback's challenge",
     description="Sends a new challenge, which the receiver must sign with a valid secret. If "
     "it passes, a callback in the `challenge_failed` status moves to `pending_approval`. An "
-    "active or suspended callback keeps its status.",
+    "active or suspended callback keeps its status. If it fails, it gets no deliveries until it "
+    "passes a challenge.",
     response_examples={"challenged": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
 )

@@ -42,7 +42,8 @@ class Callback(responses.ResponseModel):
     )
     approved_at: responses.UtcTimestamp | None
     failures: int = Field(
-        description="How often in a row the callback has had to wait, because of an outage or a 429."
+        description="How often in a row the callback has had to wait, because of an outage, "
+        "a rate limit or a failed challenge."
     )
     failing_since: responses.UtcTimestamp | None = Field(
         description="When the current series of failures began."

@@ -123,7 +123,9 @@ def build_webhooks() -> dict[str, Any]:
                 "200": _describe_body(
                     CallbackChallengeResponse, {"challenge_response": "5c1f09e7" * 8}
                 ),
-                "default": {"description": "The challenge fails."},
+                "default": {
+                    "description": "The challenge fails, which pauses an approved callback."
+                },
             },
         },
         "test": {
@@ -153,7 +155,6 @@ def _describe_delivery_responses() -> dict[str, Any]:
             "description": "The event stays claimed. Within 60 seconds, settle it or renew its "
             "lease through the API, with the body's `claim_generation`."
         },
-        "400": {"description": _FAILED},
         "409": _describe_outcomes(
             f"{_FAILED} A `release` without an `error` uses no attempt.",
             release={"delay_seconds": 30},
@@ -169,13 +170,13 @@ def _describe_delivery_responses() -> dict[str, Any]:
             "description": "No attempt is used. The callback slows down and follows `Retry-After`."
         },
         "503": _describe_outcomes(
-            "No attempt is used, and the callback pauses. Send this status while a service that "
-            "the handler needs is down.",
+            "No attempt is used, and the callback slows down. Send this status while a service "
+            "that the handler needs is down.",
             outage={"outage": {"reason": "The database is down."}},
         ),
         "default": {
-            "description": "If the endpoint then passes a challenge, the attempt fails. Otherwise "
-            "the callback pauses, as for 503."
+            "description": "The attempt fails, and the server sends a challenge. If that fails too, "
+            "the callback pauses, and the event's first such failure uses no attempt."
         },
     }
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 
-from sqlalchemy import Select, and_, bindparam, or_, select
+from sqlalchemy import Select, and_, bindparam, select
 from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts.admin import AdminCaller
@@ -30,7 +30,7 @@ class CallbackTransition(StrEnum):
     CHANGE = "change"
     APPROVE = "approve"
     REJECT = "reject"
-    SUSPEND = "suspend"  # By an administrator, wrong challenge responses or a 410 response.
+    SUSPEND = "suspend"  # By an administrator or a 410 response.
     RESUME = "resume"
     REMOVE = "remove"
 
@@ -39,7 +39,7 @@ _FAILED, _PENDING_APPROVAL = CallbackStatus.CHALLENGE_FAILED, CallbackStatus.PEN
 _UNAPPROVED = (_FAILED, _PENDING_APPROVAL)
 _APPROVED = (CallbackStatus.ACTIVE, CallbackStatus.SUSPENDED)
 _NOT_REMOVED = (*_UNAPPROVED, *_APPROVED, CallbackStatus.REJECTED)
-# A challenge leaves an approved callback as it is. Three wrong answers within an hour suspend it.
+# An approved callback keeps its status after a challenge. A failure only pauses it.
 _UNCHANGED = {status: status for status in _APPROVED}
 
 STATUS_TRANSITIONS: Mapping[CallbackTransition, Mapping[CallbackStatus, CallbackStatus]] = {
@@ -172,10 +172,7 @@ _PENDING = select(Callback.callback_id).where(
 _COUNT_PENDING = select_count(_PENDING.limit(COUNT_CAP + 1))
 
 
-_IS_FAILING = and_(
-    Callback.status == CallbackStatus.ACTIVE,
-    or_(Callback.failures > 0, Callback.challenge_reason.is_not(None)),
-)
+_IS_FAILING = and_(Callback.status == CallbackStatus.ACTIVE, Callback.failures > 0)
 
 
 def list_for_alert(

@@ -12,6 +12,7 @@ from enum import StrEnum
 from restante.callbacks.secrets import compute_challenge_response
 from restante.egress.client import EgressResponse
 from restante.ids import Prefix, encode_id, new_id
+from restante.models.callbacks import Callback, NetworkCause, VerifiedEndpoint
 from restante.storage.clock import format_timestamp
 from restante.tokens import new_secret
 
@@ -54,6 +55,25 @@ class Challenge:
         return json.dumps(message).encode()
 
 
+@dataclass(frozen=True, slots=True)
+class ChallengeResult:
+    """The result of a challenge.
+
+    Attributes:
+        reason: Why the challenge failed, or None if it passed.
+        endpoint: The endpoint that responded, if the challenge passed.
+        note: Details of a network failure, for platform admins only.
+        cause: The kind of network failure. It is discarded unless the callback is approved.
+        detail: The exact failure as a message, if the agent may know it.
+    """
+
+    reason: ChallengeFailure | None
+    endpoint: VerifiedEndpoint | None = None
+    note: str | None = None
+    cause: NetworkCause | None = None
+    detail: str | None = None
+
+
 def new_challenge(
     callback_id: bytes,
     *,
@@ -85,3 +105,12 @@ def check_response(challenge: Challenge, answer: EgressResponse) -> ChallengeFai
     expected = (compute_challenge_response(secret, challenge.token) for secret in challenge.secrets)
     same = any(hmac.compare_digest(given, response.encode()) for response in expected)
     return None if same else ChallengeFailure.SIGNATURE
+
+
+def save_challenge(hook: Callback, result: ChallengeResult, now: datetime) -> None:
+    """Keep a challenge's result in the callback, for its page and the API."""
+    hook.challenge_reason = result.reason and result.reason.value
+    hook.challenge_detail = result.detail
+    hook.challenge_cause = result.cause if hook.is_approved else None
+    if result.endpoint is not None:
+        hook.challenged_at, hook.endpoint = now, result.endpoint

@@ -140,8 +140,6 @@ class Callback(Resource):
     """The exact failure, if the operator has allowed the destination by name. The agent sees it."""
     challenged_at: Mapped[datetime | None]
     """When a challenge last succeeded."""
-    challenge_failures: Mapped[int] = mapped_column(default=0, server_default="0")
-    challenge_failing_since: Mapped[datetime | None]
     challenge_due_at: Mapped[datetime | None]
     """When an active callback is challenged again."""
     challenge_address_class: Mapped[AddressClass | None] = mapped_column(
@@ -161,7 +159,7 @@ class Callback(Resource):
     lease_generation: Mapped[int] = mapped_column(Number, default=0, server_default="0")
     """Increases whenever a lease starts or ends, which fences the previous holder."""
     failures: Mapped[int] = mapped_column(default=0, server_default="0")
-    """How often in a row the callback has had to wait, because of a pause or a 429."""
+    """How often in a row the callback has had to wait, because it was paused or slowed down."""
     failing_since: Mapped[datetime | None]
     retry_at: Mapped[datetime | None]
     """When that wait ends."""
@@ -174,7 +172,7 @@ class Callback(Resource):
     reduced_limit: Mapped[float | None] = mapped_column(Float(53))
     """The limit on open requests while it is below `max_in_flight`."""
     timed_out_at: Mapped[datetime | None]
-    """When a request last timed out."""
+    """When a request last timed out, and the endpoint then failed a challenge."""
     last_duration_ms: Mapped[int | None]
     """The duration of the last delivery, successful or not."""
     suspended_at: Mapped[datetime | None]
@@ -211,6 +209,11 @@ class Callback(Resource):
         # Finds callbacks to challenge again.
         Index(None, "challenge_due_at"),
     )
+
+    @property
+    def consumer(self) -> str:
+        """Return the name under which the callback claims events."""
+        return f"callback:{self.public_id}"
 
     @property
     def is_approved(self) -> bool:
@@ -256,11 +259,15 @@ class Callback(Resource):
         self.challenge_certificate_expires_at = endpoint.certificate_expires_at
         self.challenge_latency_ms = endpoint.latency_ms
 
+    def clear_failures(self) -> None:
+        """End the callback's pause or wait. Its limit on open requests stays."""
+        self.failures, self.circuit = 0, Circuit.CLOSED
+        self.failing_since = self.retry_at = None
+
     def reset_health(self) -> None:
         """Clear the failures, and allow `max_in_flight` requests again."""
-        self.failures, self.circuit = 0, Circuit.CLOSED
-        self.failing_since = self.retry_at = self.last_duration_ms = self.suspended_at = None
-        self.reduced_limit = self.timed_out_at = None
+        self.clear_failures()
+        self.last_duration_ms = self.suspended_at = self.reduced_limit = self.timed_out_at = None
 
 
 class CallbackSecret(Model):

@@ -15,6 +15,9 @@ from restante.callbacks.monitoring.health import WINDOW, Condition, Health
 from restante.callbacks.monitoring.manual import TEST_TIMEOUT_SECONDS
 from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
 
+FAILING_RUN = 5
+"""After this many failed deliveries in a row, the line is red even if the endpoint is up."""
+
 _WORD = r"(?:[a-z]{1,15}[0-9]{0,2}|[0-9]{1,4})"
 _READABLE_SEGMENT = re.compile(rf"(?:{_WORD}(?:[-_.]{_WORD}){{0,3}})?")
 
@@ -97,8 +100,8 @@ _STYLES = {
     Condition.AGENT_PAUSED: ("Agent paused", "paused", "amber"),
     Condition.MISSING_SCOPES: ("Not delivering", "warning", "amber"),
     Condition.FAILING: ("Failing", "quarantined", "red"),
-    Condition.EVENT_FAILED: ("Delivering", "info", ""),
-    Condition.RESUMED: ("Resumed", "info", ""),
+    Condition.EVENT_FAILED: ("Event failed", "warning", "amber"),
+    Condition.RESUMED: ("Resumed", "info", "amber"),
     Condition.NEVER_DELIVERED: ("Ready", "info", ""),
     Condition.HEALTHY: ("Healthy", "completed", "green"),
 }
@@ -130,29 +133,28 @@ class HealthLine:
 
 def describe_health(health: Health, now: datetime) -> HealthLine:
     """Return the health line that every page shows for a callback."""
-    callback = health.callback
+    callback, style = health.callback, _STYLES[health.condition]
     match health.condition:
         case Condition.FAILING:
-            text = _describe_failures(health)
-            cause = health.challenge_cause
-            is_repeat = cause and health.failures and health.failures[0].cause is cause
-            if callback.is_paused and callback.challenge_reason and not is_repeat:
-                text += f" In the last challenge, {_describe_challenge(health)}"
+            text = _describe_outage(health)
             if health.next_retry_at is not None:
                 text += f" Next retry within {age(max(health.next_retry_at - now, timedelta(seconds=1)))}."
         case Condition.EVENT_FAILED:
-            text = f"the endpoint is up, but the last delivery {_predicate(health.recent[0])}."
+            text = f"the endpoint is up, but the {_describe_failures(health)}"
+            if len(health.failures) >= FAILING_RUN:
+                style = "Failing events", "quarantined", "red"
         case Condition.CHALLENGE_FAILED:
             text = _describe_challenge(health)
-            if callback.is_approved:
-                text += " Deliveries continue, but repeated wrong answers suspend the callback."
         case Condition.SUSPENDED | Condition.REJECTED:
             text = full_stop(callback.status_reason or "no reason was recorded")
         case Condition.HEALTHY:
-            text = f"last delivery succeeded {age(now - (callback.delivered_at or now))} ago."
+            delivered_at = health.recent[0].at if health.recent else callback.delivered_at
+            text = f"last delivery succeeded {age(now - (delivered_at or now))} ago."
+            if failed := len(health.recent) - health.successes:
+                text += f" {failed} of the last {len(health.recent)} deliveries failed."
         case _:
             text = _FIXED_TEXTS[health.condition]
-    return HealthLine(*_STYLES[health.condition], text)
+    return HealthLine(*style, text)
 
 
 def describe_remedy(health: Health) -> str:
@@ -164,12 +166,27 @@ def describe_remedy(health: Health) -> str:
         )
     if health.callback.challenge_reason not in (None, *_CHALLENGE_SUMMARIES):
         return CAUSES[health.challenge_cause].advice
+    if health.callback.challenge_reason == "body":
+        return (
+            "Check that the URL reaches the receiver, and not a page such as a maintenance notice."
+        )
     return explain_result(health.failures[0]) if health.failures else "Check the endpoint's log."
 
 
 def _describe_challenge(health: Health) -> str:
     unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
     return f"{_CHALLENGE_SUMMARIES.get(health.callback.challenge_reason or '', unreachable)}."
+
+
+def _describe_outage(health: Health) -> str:
+    """Describe the failed deliveries and the failed challenge, as far as they differ."""
+    if health.callback.challenge_reason is None:
+        return _describe_failures(health)
+    if not health.recent or health.recent[0].succeeded:
+        return f"in the last challenge, {_describe_challenge(health)}"
+    if health.challenge_cause and health.challenge_cause is health.recent[0].cause:
+        return _describe_failures(health)
+    return f"{_describe_failures(health)} In the last challenge, {_describe_challenge(health)}"
 
 
 def _describe_failures(health: Health) -> str:
@@ -243,8 +260,8 @@ def explain_result(attempt: DeliveryAttempt) -> str:
         and attempt.outcome is DeliveryOutcome.USES_NO_ATTEMPT
     ):
         return (
-            "The endpoint or its proxy is unavailable. If the handler reported an outage, the "
-            "agent's page shows the reason. Otherwise, check their logs."
+            "The endpoint or its proxy is unavailable, or has reached a rate limit. If the handler "
+            "reported an outage, the agent's page shows the reason. Otherwise, check their logs."
         )
     return _EXPLANATIONS[attempt.outcome]
 
@@ -254,8 +271,8 @@ _EXPLANATIONS = {
     DeliveryOutcome.ACCEPTED: "The endpoint accepted the event, and must acknowledge it through the API.",
     DeliveryOutcome.RELEASED: "The handler returned the event to the inbox, which used no attempt.",
     DeliveryOutcome.GONE: "This status tells Restante to suspend the callback.",
-    DeliveryOutcome.USES_ATTEMPT: "The endpoint is up but failed for this event, which used one of "
-    "its attempts. After the last attempt, the event is quarantined.",
+    DeliveryOutcome.USES_ATTEMPT: "This failure used one of the event's attempts. After the last "
+    "attempt, the event is quarantined. Check the endpoint's log.",
     DeliveryOutcome.USES_NO_ATTEMPT: "The request reached the endpoint or a proxy in front of it, which "
     "returned an error. This used no attempt. Check their logs.",
 }

@@ -25,7 +25,7 @@ from restante.audit.listing import list_entries
 from restante.callbacks.callbacks import CallbackTransition, list_for_review, read_callback
 from restante.callbacks.monitoring.attempts import list_attempts
 from restante.callbacks.monitoring.diagnostics import read_attempt
-from restante.callbacks.monitoring.health import load_health
+from restante.callbacks.monitoring.health import Health, load_health
 from restante.callbacks.monitoring.manual import PreparedTest, prepare_test, retry_now, send_test
 from restante.callbacks.registration.approval import (
     MAX_REASON_LENGTH,
@@ -130,7 +130,7 @@ def _render_callback(
         lifecycle=callback_status.build_lifecycle(health, now),
         checks=list(callback_status.iter_challenge_checks(health, now)),
         delivers_events=callback.mode is CallbackMode.DELIVER,
-        has_recent_timeout=_needs_timeout_advice(callback, now),
+        timed_out_at=_find_recent_timeout(health, now),
         projects=health.projects,
         attempts=attempts,
         labels=load_labels(session, admin, [each.event_id for each in attempts if each.event_id]),
@@ -146,11 +146,14 @@ def _render_callback(
     )
 
 
-def _needs_timeout_advice(callback: Callback, now: datetime) -> bool:
-    """Return whether one of several parallel requests has timed out, today and since the last change."""
+def _find_recent_timeout(health: Health, now: datetime) -> datetime | None:
+    """Return when one of several parallel requests last timed out, today and since the last change."""
+    callback = health.callback
+    if callback.mode is not CallbackMode.DELIVER or callback.max_in_flight == 1:
+        return None
     since = max(callback.changed_at, now - timedelta(days=1))
-    is_parallel = callback.mode is CallbackMode.DELIVER and callback.max_in_flight > 1
-    return is_parallel and (callback.timed_out_at or since) > since
+    times = [callback.timed_out_at, *(attempt.at for attempt in health.recent if attempt.timed_out)]
+    return max((at for at in times if at and at > since), default=None)
 
 
 def _next_pending_id(session: Session, callback: Callback) -> str | None:

@@ -68,7 +68,9 @@ class Dispatcher:
         self._hub, self.start_thread = hub, start_thread
         self._watches: dict[bytes, _Watch] = {}
         self._lock = threading.Lock()
-        self._loops: dict[bytes, DeliveryLoop] = {}
+        self._loops: set[DeliveryLoop] = set()
+        self._holders: dict[bytes, DeliveryLoop] = {}
+        """The loop that has each callback's lease. The other loops only finish their requests."""
         self._woken: dict[bytes, None] = {}
         self._without_slot: dict[bytes, bytes] = {}
         """The tenant of each callback that waits for a slot, by callback id, longest wait first."""
@@ -78,7 +80,7 @@ class Dispatcher:
     def loops(self) -> list[DeliveryLoop]:
         """The loops that are running."""
         with self._lock:
-            return list(self._loops.values())
+            return list(self._loops)
 
     def poll(self) -> None:
         """Update the subscriptions, and wake the callbacks that have changed or need a sweep."""
@@ -93,13 +95,15 @@ class Dispatcher:
             if due_at is not None and (due_at != watch.due_at or now >= watch.sweep_at):
                 watch.due_at = due_at
                 watch.sweep_at = now + random.uniform(*SWEEP_SECONDS)  # noqa: S311 - Jitter needs no secure randomness.
+                with self._lock:
+                    self._holders.pop(callback_id, None)  # A callback that is due has no lease.
                 self._wake(callback_id)
 
     def dispatch(self) -> list[DeliveryLoop]:
         """Lease the woken callbacks that have work, and start and return their loops."""
         with self._lock:
             retried = self._without_slot if self._has_free_slot else {}
-            ids = [id_ for id_ in {**retried, **self._woken} if id_ not in self._loops]
+            ids = [id_ for id_ in {**retried, **self._woken} if id_ not in self._holders]
             self._woken, self._has_free_slot = {}, False
         started = []
         for first in range(0, len(ids), BATCH_SIZE):
@@ -108,7 +112,7 @@ class Dispatcher:
 
     def _wake(self, callback_id: bytes) -> None:
         with self._lock:
-            if loop := self._loops.get(callback_id):
+            if loop := self._holders.get(callback_id):
                 loop.wake()
                 return
             self._woken[callback_id] = None
@@ -116,15 +120,19 @@ class Dispatcher:
 
     def _start_loops(self, ids: list[bytes]) -> list[DeliveryLoop]:
         capacity = Capacity.from_running(loop.lease for loop in self.loops)
-        leases, left = self.sender.run_transaction(
+        leases, left, full_ids = self.sender.run_transaction(
             lambda s: scheduler.lease_callbacks(s, ids, capacity)
         )
+        for callback_id in full_ids & self._watches.keys():
+            # Nothing announces the ack that frees a place, so the next poll checks again.
+            self._watches[callback_id].sweep_at = -math.inf
         loops = [
             DeliveryLoop(lease, self.sender, self.start_thread, self._get_allowance)
             for lease in leases
         ]
         with self._lock:
-            self._loops |= {loop.lease.callback.id: loop for loop in loops}
+            self._loops.update(loops)
+            self._holders |= {loop.lease.callback.id: loop for loop in loops}
             self._without_slot |= {hook.id: hook.tenant_id for hook in left}
             for callback_id in set(ids) - {hook.id for hook in left}:
                 self._without_slot.pop(callback_id, None)
@@ -140,7 +148,9 @@ class Dispatcher:
             fields = {"tag": "callback_send_failed", "callback": hook.public_id}
             log.exception("A callback's deliveries stopped until its lease expires.", extra=fields)
         with self._lock:
-            del self._loops[hook.id]
+            self._loops.remove(loop)
+            if self._holders.get(hook.id) is loop:
+                del self._holders[hook.id]
             self._has_free_slot = True
         if loop.is_woken or self._without_slot:
             self._wake(hook.id)

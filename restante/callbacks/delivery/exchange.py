@@ -9,11 +9,10 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import NamedTuple
 
 import orjson
-from sqlalchemy import LargeBinary, bindparam, cast, func
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
@@ -29,11 +28,9 @@ from restante.callbacks.delivery.signing import Message, build_message
 from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.suspension import suspend
 from restante.ids import Prefix, parse_id
-from restante.inbox.events import indexes
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.instrumentation import read_traceparent
 from restante.models.callbacks import Callback, CallbackMode
-from restante.models.inbox import InboxEvent, LeaseEntry
 from restante.models.types import not_null
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
@@ -42,8 +39,6 @@ from restante.storage.transaction import RetryTransaction
 RENEWALS_PER_LEASE = 4
 POLL_SECONDS = 1.0
 """How often to claim while events wait at a limit, because nothing announces another's ack."""
-NOTIFY_INTERVAL = timedelta(seconds=1)
-"""The shortest time between two notifications, so that one covers a burst of events."""
 
 
 class NextStep(NamedTuple):
@@ -90,7 +85,8 @@ class Exchange:
             if not is_gone:
                 step = self._plan(session, hook, now)
             if not step.requests and len(finished) == len(self.requests):
-                _end_lease(hook, now)
+                pacing.apply_idle(hook, now)
+                scheduler.end_lease(hook, now)
             elif renews:
                 hook.due_at = lease_end
             self._save(session, hook)
@@ -114,17 +110,16 @@ class Exchange:
         if hook.mode is CallbackMode.NOTIFY:
             return NextStep(self._build_notification(session, hook, agent, now))
         room = min(self.allowance, hook.request_limit - len(still_open))
-        return self._claim(session, hook, agent, room) if room > 0 else NextStep()
+        return self._claim(session, hook, agent, room, now) if room > 0 else NextStep()
 
-    def _claim(self, session: Session, hook: Callback, agent: Principal, room: int) -> NextStep:
-        # An event that the endpoint has accepted with 202 keeps its place until it is settled.
-        consumer = f"callback:{hook.public_id}"
-        held = session.execute(_COUNT_HELD, {"agent": agent.id, "name": consumer.encode()})
-        limit = min(room, hook.max_in_flight - held.scalar_one())
+    def _claim(
+        self, session: Session, hook: Callback, agent: Principal, room: int, now: datetime
+    ) -> NextStep:
+        limit = min(room, scheduler.count_free_places(session, hook, now))
         if limit <= 0:
             return NextStep(wait_seconds=POLL_SECONDS)
-        # If deliveries keep failing while challenges pass, try other events first, as a worker does.
-        # Take turns between both ends of the queue, and go on until the callback has recovered.
+        # If deliveries keep failing without a failed challenge, try other events first, as a
+        # worker does. Take turns between both ends of the queue, until the callback has recovered.
         start = self.lease.callback
         tries_others = start.failures > 1 and start.challenge_reason is None
         options = ClaimOptions(
@@ -132,15 +127,16 @@ class Exchange:
             limit=limit,
             probe=tries_others and bool(hook.failures or hook.reduced_limit),
             probe_from_end=start.failures % 2 == 1,
+            probe_within_priority=not hook.failures,
             lease_seconds=settling.EVENT_LEASE_SECONDS,
             hold_seconds=settling.compute_hold(hook.timeout_seconds),
-            consumer=consumer,
+            consumer=hook.consumer,
             count_cap=1,
         )
         claimed, requests = claim(session, agent, options), []
         if claimed.events:
             message = build_message(session, hook, self.keys, self.secrets)
-            requests = [_build_delivery(message, agent, body) for body in claimed.events]
+            requests = [_build_delivery(session, message, agent, body) for body in claimed.events]
         if len(requests) == room:
             return NextStep(requests)
         return NextStep(requests, POLL_SECONDS if claimed.claimable else math.inf, is_full=False)
@@ -169,34 +165,22 @@ class Exchange:
         session.flush()
 
 
-def _build_delivery(message: Message, agent: Principal, body: bytes) -> Request:
+def _build_delivery(session: Session, message: Message, agent: Principal, body: bytes) -> Request:
     fields = orjson.loads(body)
+    event_id = parse_id(Prefix.EVENT, fields["event_id"])
     event = HeldEvent(
-        parse_id(Prefix.EVENT, fields["event_id"]),
+        event_id,
         agent.projects[fields["project"]].id,
         fields["claim_generation"],
         fields["attempts"],
         fields["ordering_key"] is not None,
         read_traceparent(fields["traceparent"]),
+        settling.has_free_failure(session, event_id, fields["claim_generation"]),
     )
     return Request(replace(message, message_id=fields["event_id"], body=body), agent, event)
-
-
-def _end_lease(hook: Callback, now: datetime) -> None:
-    hook.lease_generation += 1
-    if pacing.compute_wait(hook, now):
-        hook.due_at = hook.retry_at
-    else:
-        hook.due_at = now + NOTIFY_INTERVAL if hook.mode is CallbackMode.NOTIFY else now
 
 
 def _suspend(session: Session, hook: Callback, now: datetime) -> None:
     reason = "the endpoint returned 410 Gone"
     suspend(session, hook, reason, now)
     record(session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason)
-
-
-_COUNT_HELD = indexes.select_events(LeaseEntry.__table__, func.count()).where(
-    LeaseEntry.recipient_id == bindparam("agent"),
-    cast(InboxEvent.consumer, LargeBinary) == bindparam("name"),
-)

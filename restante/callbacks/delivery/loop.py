@@ -119,7 +119,8 @@ class DeliveryLoop:
     def _start(self, request: Request) -> None:
         request.sent_at = self._sender.clock()
         self.requests.append(request)
-        self.sent += not request.is_challenge
+        if not request.is_challenge:
+            self.sent += 1
         self._start_thread(partial(self._send, request))
 
     def _send(self, request: Request) -> None:

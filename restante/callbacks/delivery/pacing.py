@@ -1,10 +1,12 @@
 """Decide when a callback may send, and how many requests at once. This module does no I/O.
 
-A callback starts with `max_in_flight` places. Each request that is unanswered, pauses the callback
-or gets 429 takes away a quarter of them, and every two answers give one back.
+A callback starts with `max_in_flight` places. Each request that is unanswered or slows the callback
+down takes away a quarter of them, and every two answers give one back. A request that pauses the
+callback leaves one place, so an event that crashes the endpoint does not fail the same others again.
 
-An endpoint with too few threads queues its requests until they time out. So for a while after a
-timeout, only the answers that took less than half of the timeout count.
+An endpoint with too few threads queues its requests, including challenges, until they time out. So
+for a while after a timeout with a failed challenge, only the answers that took less than half of the
+timeout count.
 """
 
 from __future__ import annotations
@@ -12,10 +14,10 @@ from __future__ import annotations
 import random
 from datetime import datetime, timedelta
 
+from restante.callbacks.challenge import save_challenge
 from restante.callbacks.delivery.reply import MAX_DELAY_SECONDS
 from restante.callbacks.delivery.requests import Ending, Request
 from restante.callbacks.delivery.rules import Effect
-from restante.callbacks.registration.approval import ChallengeResult
 from restante.models.callbacks import Callback, CallbackMode, Circuit
 
 WAITS_SECONDS = (1, 2, 6, 20, 30)
@@ -34,11 +36,23 @@ def apply_request(hook: Callback, request: Request, now: datetime) -> None:
         if request.ending.decision.outcome.is_success:
             hook.delivered_at, hook.notified_cursor = now, request.cursor
     if request.challenge is not None:
-        _save_challenge(hook, request.challenge, now)
+        save_challenge(hook, request.challenge, now)
         if request.is_challenge and request.challenge.reason is None:
             hook.circuit, hook.retry_at = Circuit.HALF_OPEN, None
         elif request.is_challenge:
-            _wait(hook, now)
+            pause(hook, now)
+
+
+def apply_idle(hook: Callback, now: datetime) -> None:
+    """Update a callback that has nothing to send. A passed challenge then ends its failures."""
+    if hook.circuit is Circuit.HALF_OPEN and not compute_wait(hook, now):
+        hook.clear_failures()
+
+
+def pause(hook: Callback, now: datetime, requested_seconds: float = 0) -> None:
+    """Let a callback send only challenges, with growing delays, until its endpoint passes one."""
+    hook.circuit = Circuit.OPEN
+    _wait(hook, now, requested_seconds)
 
 
 def compute_wait(hook: Callback, now: datetime) -> float:
@@ -56,19 +70,18 @@ def compute_event_delay(earlier_outages: int, retry_after_seconds: float) -> flo
 
 def _apply_effect(hook: Callback, ending: Ending, now: datetime) -> None:
     hook.last_duration_ms = round(ending.reply.seconds * 1000)
-    requested = ending.reply.retry_after_seconds
+    # If the request carried an event, only a 429 makes the other events wait for Retry-After.
+    applies_to_all = hook.mode is CallbackMode.NOTIFY or ending.reply.status == 429
+    requested = ending.reply.retry_after_seconds if applies_to_all else 0
     match ending.decision.effect:
         case Effect.PAUSE:
-            hook.circuit = Circuit.OPEN
-            # If the request carried an event, Retry-After delays only that event.
-            _wait(hook, now, requested if hook.mode is CallbackMode.NOTIFY else 0)
+            pause(hook, now, requested)
         case Effect.SLOW_DOWN:
             _wait(hook, now, requested)
         case Effect.GO_ON if hook.is_paused or compute_wait(hook, now):
             hook.failures = 1  # The request started before this wait, so it cannot end it.
         case Effect.GO_ON:
-            hook.circuit, hook.failures = Circuit.CLOSED, 0
-            hook.failing_since = hook.retry_at = None
+            hook.clear_failures()
 
 
 def _wait(hook: Callback, now: datetime, requested_seconds: float = 0) -> None:
@@ -84,20 +97,15 @@ def _wait(hook: Callback, now: datetime, requested_seconds: float = 0) -> None:
 
 def _adjust_limit(hook: Callback, ending: Ending, now: datetime) -> None:
     reply, limit = ending.reply, min(hook.reduced_limit or hook.max_in_flight, hook.max_in_flight)
-    if reply.is_timeout:
+    pauses = ending.decision.effect is Effect.PAUSE
+    if reply.is_timeout and pauses:
         hook.timed_out_at = now
     caution = timedelta(seconds=CAUTION_TIMEOUTS * hook.timeout_seconds)
     is_cautious = hook.timed_out_at is not None and now < hook.timed_out_at + caution
-    if reply.is_unanswered or ending.decision.effect is not Effect.GO_ON:
+    if pauses:
+        limit = 1
+    elif reply.is_unanswered or ending.decision.effect is not Effect.GO_ON:
         limit = max(1, limit * LIMIT_FACTOR)
     elif not is_cautious or reply.seconds < hook.timeout_seconds / 2:
         limit += LIMIT_STEP
     hook.reduced_limit = limit if limit < hook.max_in_flight else None
-
-
-def _save_challenge(hook: Callback, result: ChallengeResult, now: datetime) -> None:
-    """Keep the result for the callback's page. It never counts towards a suspension."""
-    hook.challenge_reason = result.reason and result.reason.value
-    hook.challenge_cause, hook.challenge_detail = result.cause, result.detail
-    if result.endpoint is not None:
-        hook.challenged_at, hook.endpoint = now, result.endpoint

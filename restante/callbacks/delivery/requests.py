@@ -4,19 +4,24 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from restante.callbacks.challenge import ChallengeResult
 from restante.callbacks.delivery.reply import Reply
 from restante.callbacks.delivery.rules import Decision
 from restante.callbacks.delivery.signing import Message
-from restante.callbacks.registration.approval import ChallengeResult
 from restante.permissions.principal import Principal
 
 TRANSIT_SECONDS = 1.0
-"""The time that a request may need to reach its handler, whose timeout starts only then."""
+"""How much later than the server a receiver may start to count the timeout."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeldEvent:
-    """An event that a callback has claimed. `generation` is the claim's fencing number."""
+    """An event that a callback has claimed.
+
+    Attributes:
+        generation: The claim's fencing number.
+        has_free_failure: See `rules.decide`.
+    """
 
     event_id: bytes
     project_id: bytes
@@ -24,6 +29,7 @@ class HeldEvent:
     attempt: int
     has_ordering_key: bool
     traceparent: str | None
+    has_free_failure: bool
 
 
 @dataclass(frozen=True, slots=True)

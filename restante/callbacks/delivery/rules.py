@@ -1,7 +1,7 @@
 """Decide what a request's ending means for its event and for its callback.
 
-The decision depends only on that request, and never on other events. The same table is in
-docs/how-to/deliver-events-to-a-webhook.md.
+The decision depends only on that request and its event, and never on other events. The same table
+is in docs/how-to/deliver-events-to-a-webhook.md.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from restante.callbacks.delivery.reply import Reply
 from restante.inbox.leasing.settle import Reject, Release
 from restante.models.callbacks import DeliveryOutcome, NetworkCause
 
-EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
+EVENT_ERROR_STATUSES = frozenset({409, 413, 422})
 USES_ATTEMPT, USES_NO_ATTEMPT = DeliveryOutcome.USES_ATTEMPT, DeliveryOutcome.USES_NO_ATTEMPT
 
 
@@ -34,22 +34,30 @@ class Decision(NamedTuple):
     effect: Effect | None
 
 
-def decide(reply: Reply, send_challenge: Callable[[], bool]) -> Decision:
-    """Decide on a request that carried an event. `send_challenge` returns True if the endpoint passes."""
+def decide(
+    reply: Reply, send_challenge: Callable[[], bool], *, has_free_failure: bool = True
+) -> Decision:
+    """Decide on a request that carried an event.
+
+    Args:
+        send_challenge: Sends a challenge, and returns True if the endpoint passes.
+        has_free_failure: False if a failed challenge has already excused a failure of this event.
+            The endpoint has passed another one since, so the event itself may be stopping it.
+    """
     if reply.status == 410:
         return Decision(DeliveryOutcome.GONE, Effect.SUSPEND)
     if answer := _read_answer(reply):
         return Decision(answer, Effect.GO_ON)
-    if reply.status == 429:
+    if reply.status in (429, 503) or reply.reports_outage:
         return Decision(USES_NO_ATTEMPT, Effect.SLOW_DOWN)
-    if not reply.was_sent or reply.status == 503 or reply.reports_outage:
+    if not reply.was_sent:
         is_blocked = reply.cause is NetworkCause.BLOCKED
         return Decision(DeliveryOutcome.BLOCKED if is_blocked else USES_NO_ATTEMPT, Effect.PAUSE)
     if reply.status is None:  # The request timed out, or its connection was lost.
         return Decision(USES_ATTEMPT, Effect.GO_ON if send_challenge() else Effect.PAUSE)
     if send_challenge():
         return Decision(USES_ATTEMPT, Effect.GO_ON)
-    return Decision(USES_NO_ATTEMPT, Effect.PAUSE)
+    return Decision(USES_NO_ATTEMPT if has_free_failure else USES_ATTEMPT, Effect.PAUSE)
 
 
 def decide_without_event(reply: Reply) -> Decision:

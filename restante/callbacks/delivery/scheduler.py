@@ -11,12 +11,16 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import LargeBinary, bindparam, cast, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.callbacks.access import list_callback_projects, load_active_agents
 from restante.callbacks.delivery.capacity import Capacity
+from restante.context import context
+from restante.inbox.events import indexes
+from restante.models.accounts import Client
 from restante.models.callbacks import Callback, CallbackMode
+from restante.models.inbox import InboxEvent, LeaseEntry
 from restante.notifications.tailer import SweepResult, sweep_inboxes
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
@@ -26,6 +30,8 @@ from restante.storage.tenant_status import not_suspended
 
 LEASE_DURATION = timedelta(seconds=60)
 """How long a dispatcher has a callback to itself. If it dies, another takes over after this."""
+NOTIFY_INTERVAL = timedelta(seconds=1)
+"""The shortest time between two notifications, so that one covers a burst of events."""
 RENOTIFY_INTERVAL = timedelta(seconds=50)
 """How long after the last notification a `notify` callback is reminded of claimable events."""
 SLOW_MILLISECONDS = 2_000
@@ -58,6 +64,19 @@ class ActiveCallback(NamedTuple):
     due_at: datetime | None
 
 
+class LeaseResult(NamedTuple):
+    """The new leases, and the callbacks that have work but got none.
+
+    Attributes:
+        without_slot: The callbacks for which the dispatcher has no capacity.
+        full_ids: The callbacks that can claim nothing until an event in progress ends.
+    """
+
+    leases: list[CallbackLease]
+    without_slot: list[Callback]
+    full_ids: set[bytes]
+
+
 def list_active(session: Session) -> list[ActiveCallback]:
     """Return all active callbacks. `due_at` is None for those that are leased or have to wait."""
     if not (rows := _ACTIVE.rows(session, {})):
@@ -68,20 +87,19 @@ def list_active(session: Session) -> list[ActiveCallback]:
 
 def lease_callbacks(
     session: Session, callback_ids: Sequence[bytes], capacity: Capacity
-) -> tuple[list[CallbackLease], list[Callback]]:
-    """Lease those of the callbacks that are due and have work, as far as `capacity` allows.
-
-    Returns:
-        The leases, and the callbacks that have work but got no slot.
-    """
+) -> LeaseResult:
+    """Lease those of the callbacks that are due and can send, as far as `capacity` allows."""
     now = database_now(session)
     due = load_detached(session, _DUE, {"ids": callback_ids, "now": now})
     agents = load_active_agents(session, {hook.agent_id for hook in due})
     heads = load_backlog_heads(session, due, agents, now)
+    claiming = [hook for hook in due if hook.id in heads and hook.mode is CallbackMode.DELIVER]
+    paused_ids, full_ids = _list_unable_to_claim(session, claiming, now)
+    ready_ids = heads.keys() - paused_ids - full_ids
     candidates = [
         CallbackLease(hook, hook.lease_generation + 1)
         for hook in due
-        if hook.id in heads
+        if hook.id in ready_ids
         or (hook.is_paused and list_callback_projects(agents.get(hook.agent_id), hook))
     ]
     chosen, leases = set(capacity.choose(candidates)), []
@@ -89,7 +107,44 @@ def lease_callbacks(
         values = {"callback": lease.callback.id, "generation": lease.generation - 1}
         if change_rows(session, _TAKE, {**values, "end": now + LEASE_DURATION}):
             leases.append(lease)
-    return leases, [lease.callback for lease in candidates if lease not in chosen]
+    without_slot = [lease.callback for lease in candidates if lease not in chosen]
+    return LeaseResult(leases, without_slot, full_ids)
+
+
+def end_lease(hook: Callback, now: datetime) -> None:
+    """Fence the holder of an active callback's lease, and set when the next lease can start."""
+    hook.lease_generation += 1
+    if hook.retry_at is not None and hook.retry_at > now:
+        hook.due_at = hook.retry_at
+    else:
+        hook.due_at = now + NOTIFY_INTERVAL if hook.mode is CallbackMode.NOTIFY else now
+
+
+def count_free_places(session: Session, hook: Callback, now: datetime) -> int:
+    """Return how many more events a callback may hold. An event that got 202 keeps its place."""
+    values = {"agent": hook.agent_id, "name": hook.consumer.encode(), "now": now}
+    held: int = session.execute(_COUNT_HELD, values).scalar_one()
+    return hook.max_in_flight - held
+
+
+def _list_unable_to_claim(
+    session: Session, hooks: Sequence[Callback], now: datetime
+) -> tuple[set[bytes], set[bytes]]:
+    """Return the ids of the callbacks whose inbox is paused, and of those at a `max_in_flight`."""
+    paused_ids, full_ids = set[bytes](), set[bytes]()
+    if not hooks:
+        return paused_ids, full_ids
+    values = {"ids": sorted({hook.agent_id for hook in hooks}), "now": now}
+    agents = {row.principal_id: row for row in session.execute(_AGENT_LIMITS, values)}
+    server_limit = context(session).limits.max_in_flight
+    for hook in hooks:
+        agent = agents[hook.agent_id]
+        is_agent_full = agent.in_flight >= min(agent.max_in_flight or server_limit, server_limit)
+        if agent.paused:
+            paused_ids.add(hook.id)
+        elif is_agent_full or (agent.in_flight and count_free_places(session, hook, now) <= 0):
+            full_ids.add(hook.id)
+    return paused_ids, full_ids
 
 
 def load_backlog_heads(
@@ -130,6 +185,16 @@ def _bind_lease(lease: CallbackLease) -> dict[str, Any]:
     return {"callback": lease.callback.id, "generation": lease.generation}
 
 
+_IS_HELD = LeaseEntry.due_at > bindparam("now")
+_COUNT_HELD = indexes.select_events(LeaseEntry.__table__, func.count()).where(
+    LeaseEntry.recipient_id == bindparam("agent"),
+    _IS_HELD,
+    cast(InboxEvent.consumer, LargeBinary) == bindparam("name"),
+)
+_IN_FLIGHT = select(func.count()).where(LeaseEntry.recipient_id == Client.principal_id, _IS_HELD)
+_AGENT_LIMITS = select(
+    Client.principal_id, Client.paused, Client.max_in_flight, _IN_FLIGHT.label("in_flight")
+).where(Client.principal_id.in_(bindparam("ids", expanding=True)))
 _IS_ACTIVE = Callback.due_at.is_not(None)
 _ACTIVE = CompiledStatement(
     select(Callback.callback_id, Callback.agent_id, Callback.due_at).where(_IS_ACTIVE)

@@ -82,7 +82,9 @@ class Sender:
             if request.event is None:
                 decision = rules.decide_without_event(reply)
             else:
-                decision = rules.decide(reply, send_challenge)
+                decision = rules.decide(
+                    reply, send_challenge, has_free_failure=request.event.has_free_failure
+                )
             request.ending = self.build_ending(request, reply, decision)
 
     def build_ending(self, request: Request, reply: Reply, decision: rules.Decision) -> Ending:

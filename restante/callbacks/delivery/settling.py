@@ -37,11 +37,18 @@ HOLD_MARGIN_SECONDS = 30
 """The time for connecting, a challenge and the settlement, which a lease has beyond the timeout."""
 RELEASE_SECONDS = 1
 """The shortest delay. Repeated releases without a delay would quarantine a harmless event."""
+FREE_FAILURE_NOTE = "The callback endpoint then failed a challenge."
+"""The reason in the timeline entry of a free failure. `has_free_failure` searches for this text."""
 
 
 def compute_hold(timeout_seconds: int) -> int:
     """Return the seconds for which an event is really leased when its request starts."""
     return max(EVENT_LEASE_SECONDS, timeout_seconds + HOLD_MARGIN_SECONDS)
+
+
+def has_free_failure(session: Session, event_id: bytes, generation: int) -> bool:
+    """Return whether a failed challenge can still excuse a failure of a claimed event."""
+    return generation == 1 or not count_outages(session, event_id, reason=FREE_FAILURE_NOTE)
 
 
 def settle_requests(session: Session, requests: Sequence[Request], now: datetime) -> set[bytes]:
@@ -64,7 +71,8 @@ def settle_requests(session: Session, requests: Sequence[Request], now: datetime
             renewal = Renew(event_id, event.generation, progress=progress)
             renewals.append(SettleBatch(request.agent, [renewal]))
         settlements.append(SettleBatch(request.agent, [_build_settlement(session, request)]))
-        unused_claims += ending is None or _is_outage(ending)
+        if ending is None or _is_outage(ending):
+            unused_claims += 1
     settle.settle_batches(session, renewals)
     results = settle.settle_batches(session, [*settlements, *_build_renewals(session, held, now)])
     write_follow_ups(session)  # Inboxes are locked before the throttle and the callback.
@@ -106,13 +114,17 @@ def _is_outage(ending: Ending) -> bool:
 def _build_settlement(session: Session, request: Request) -> Settlement:
     event, ending = not_null(request.event), request.ending
     claim = event.event_id, event.generation
+    is_excused = ending is not None and _is_outage(ending) and request.challenge is not None
+    note = FREE_FAILURE_NOTE if is_excused else None
     if ending and event.has_ordering_key and ending.busy_seconds > TRANSIT_SECONDS:
         uses_attempt = ending.decision.outcome is DeliveryOutcome.USES_ATTEMPT
-        return Abandon(*claim, math.ceil(ending.busy_seconds), uses_attempt=uses_attempt)
+        return Abandon(
+            *claim, math.ceil(ending.busy_seconds), uses_attempt=uses_attempt, outage_note=note
+        )
     if ending is None or ending.decision.effect in (None, Effect.SUSPEND):
         return Release(*claim, max(ending.busy_seconds if ending else 0, RELEASE_SECONDS))
     if _is_outage(ending):
-        return _build_outage_release(session, event, ending)
+        return replace(_build_outage_release(session, event, ending), outage_note=note)
     if ending.reply.reported is not None:
         return _check_delay(session, ending.reply.reported.settlement)
     if ending.decision.outcome is DeliveryOutcome.DELIVERED:

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from http import HTTPStatus
 
 from sqlalchemy import false, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.callbacks import callbacks
-from restante.callbacks.delivery.rules import EVENT_ERROR_STATUSES
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.timeline import load_error_codes
 from restante.models.callbacks import Callback, CallbackAttempt, DeliveryOutcome, NetworkCause
@@ -52,10 +52,9 @@ class DeliveryAttempt:
     error_code: str | None
 
     @property
-    def reached_handler(self) -> bool:
-        """Return whether the handler answered, with a result or with an error of its own."""
-        has_error = self.error_code is not None or self.status in EVENT_ERROR_STATUSES
-        return self.succeeded or (self.outcome is DeliveryOutcome.USES_ATTEMPT and has_error)
+    def timed_out(self) -> bool:
+        """Return whether the server or a gateway stopped waiting, as far as the reader may know."""
+        return self.cause is NetworkCause.TIMEOUT or self.status == HTTPStatus.GATEWAY_TIMEOUT
 
     @property
     def succeeded(self) -> bool:

@@ -42,7 +42,7 @@ class Condition(StrEnum):
     """The one-word summary of a callback's health."""
 
     VERIFYING = "verifying"  # A challenge is in progress, and the callback is not approved.
-    CHALLENGE_FAILED = "challenge_failed"
+    CHALLENGE_FAILED = "challenge_failed"  # The callback is not approved.
     PENDING_APPROVAL = "pending_approval"
     REJECTED = "rejected"
     SUSPENDED = "suspended"
@@ -51,7 +51,7 @@ class Condition(StrEnum):
     MISSING_SCOPES = "missing_scopes"
     FAILING = "failing"
     EVENT_FAILED = "event_failed"  # The endpoint is up, and the last event used an attempt.
-    RESUMED = "resumed"  # The last attempt failed, but that was before a suspension or a restart.
+    RESUMED = "resumed"  # The last attempt failed, before a pause, a suspension or a restart.
     NEVER_DELIVERED = "never_delivered"
     HEALTHY = "healthy"
 
@@ -82,8 +82,8 @@ class Health:
 
     @property
     def successes(self) -> int:
-        """Return how many of the recent attempts reached the handler."""
-        return sum(attempt.reached_handler for attempt in self.recent)
+        """Return how many of the recent attempts ended without an error."""
+        return sum(attempt.succeeded for attempt in self.recent)
 
 
 def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback]) -> list[Health]:
@@ -221,10 +221,11 @@ def _classify_active(hook: Callback, latest: DeliveryAttempt | None, now: dateti
     used_attempt = latest is not None and latest.outcome is DeliveryOutcome.USES_ATTEMPT
     if hook.is_paused or (hook.failures and not used_attempt):
         return Condition.FAILING
-    if hook.challenge_reason is not None:
-        return Condition.CHALLENGE_FAILED
     if latest is not None and not latest.succeeded:
         return Condition.EVENT_FAILED if used_attempt else Condition.RESUMED
+    if latest is not None:
+        return Condition.HEALTHY
+    # The attempts may have been pruned.
     has_delivered = hook.delivered_at is not None and hook.delivered_at >= (hook.approved_at or now)
     return Condition.HEALTHY if has_delivered else Condition.NEVER_DELIVERED
 

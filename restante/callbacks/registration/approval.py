@@ -6,10 +6,8 @@ functions run within the caller's transaction.
 
 from __future__ import annotations
 
-import random
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from sqlalchemy.orm import Session
@@ -27,51 +25,30 @@ from restante.callbacks.callbacks import (
     select_callbacks,
     status_after,
 )
-from restante.callbacks.challenge import Challenge, ChallengeFailure
+from restante.callbacks.challenge import (
+    Challenge,
+    ChallengeFailure,
+    ChallengeResult,
+    save_challenge,
+)
+from restante.callbacks.delivery import pacing, scheduler
 from restante.callbacks.suspension import suspend
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.models.callbacks import (
     Callback,
     CallbackMode,
     CallbackStatus,
-    NetworkCause,
-    VerifiedEndpoint,
 )
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.lookups import lock_principal
 
 RECHALLENGE_INTERVAL = timedelta(hours=72)
-"""How long after a passed challenge an active callback is challenged again."""
-CHALLENGE_RETRY_DELAY = timedelta(minutes=15)
-"""How long after a failed challenge an active callback is challenged again."""
-MAX_CHALLENGE_FAILURES = 3
-CHALLENGE_FAILURE_WINDOW = timedelta(hours=1)
+"""The time between the routine challenges of an active callback."""
 CHANGED_MESSAGE = (
     "While this challenge was running, another request changed the callback or started a new "
     "challenge. Fetch the callback to see its current status."
 )
-
-
-@dataclass(frozen=True, slots=True)
-class ChallengeResult:
-    """The result of a challenge.
-
-    Attributes:
-        reason: Why the challenge failed, or None if it passed.
-        endpoint: The endpoint that responded, if the challenge passed.
-        note: Details of a network failure, for platform admins only.
-        cause: The kind of network failure. It is discarded unless the callback is approved.
-        is_down: Whether the status is one that a proxy returns for an endpoint that is down.
-        detail: The exact failure as a message, if the agent may know it.
-    """
-
-    reason: ChallengeFailure | None
-    endpoint: VerifiedEndpoint | None = None
-    note: str | None = None
-    cause: NetworkCause | None = None
-    is_down: bool = False
-    detail: str | None = None
 
 
 def record_challenge(
@@ -92,69 +69,49 @@ def record_challenge(
     if hook.challenge_id != challenge.id:
         raise CallbackConflict(CHANGED_MESSAGE)
     now = database_now(session)
-    reason = find_failure(challenge, result, now)
-    suspension = None
-    if reason is None:
-        _apply_pass(hook, result.endpoint, now)
-    else:
-        suspension = _apply_failure(hook, reason, now, is_down=result.is_down)
-    hook.challenge_reason, hook.challenge_ends_at = reason and reason.value, None
-    hook.challenge_detail = result.detail
-    hook.challenge_cause = result.cause if hook.is_approved else None
+    result = check_deadline(challenge, result, now)
+    hook.challenge_ends_at = None
+    apply_challenge(hook, result, now)
     session.flush()
-    audit_challenge(session, hook, reason, result.note, audit=audit)
-    if suspension is not None:
-        suspend(session, hook, suspension, now)
-        record(
-            session, tenant_id, audit, Action.CALLBACK_SUSPEND, hook.public_id, reason=suspension
-        )
+    audit_challenge(session, hook, result, audit=audit)
     return hook
 
 
-def find_failure(
-    challenge: Challenge, result: ChallengeResult, now: datetime
-) -> ChallengeFailure | None:
-    """Return why a challenge failed, or None. A late result counts as no response."""
-    return result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
+def check_deadline(challenge: Challenge, result: ChallengeResult, now: datetime) -> ChallengeResult:
+    """Return the result that counts. A late result counts as no response."""
+    return result if now <= challenge.ends_at else ChallengeResult(ChallengeFailure.UNREACHABLE)
+
+
+def apply_challenge(hook: Callback, result: ChallengeResult, now: datetime) -> None:
+    """Update a locked callback. A failure pauses an active one, and a pass ends its pause."""
+    has_passed = result.reason is None
+    hook.status = status_after(
+        hook,
+        CallbackTransition.CHALLENGE_PASSED if has_passed else CallbackTransition.CHALLENGE_FAILED,
+    )
+    save_challenge(hook, result, now)
+    if hook.status is not CallbackStatus.ACTIVE:
+        return
+    hook.challenge_due_at = now + RECHALLENGE_INTERVAL
+    # The lease ends, because its holder may be deciding on an older copy of the row.
+    if not has_passed:
+        pacing.pause(hook, now)
+        scheduler.end_lease(hook, now)
+    elif hook.is_paused:
+        hook.clear_failures()
+        scheduler.end_lease(hook, now)
 
 
 def audit_challenge(
-    session: Session, hook: Callback, reason: str | None, note: str | None, *, audit: AuditContext
+    session: Session, hook: Callback, result: ChallengeResult, *, audit: AuditContext
 ) -> None:
     """Add a challenge's result to the audit log."""
-    outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
+    outcome = AuditOutcome.DONE if result.reason is None else AuditOutcome.FAILED
     action, target = Action.CALLBACK_CHALLENGE, hook.public_id
-    record(session, hook.tenant_id, audit, action, target, reason=reason, outcome=outcome)
-    if note is not None:
+    record(session, hook.tenant_id, audit, action, target, reason=result.reason, outcome=outcome)
+    if result.note is not None:
         # These details would let a tenant scan the network, so only the platform's log has them.
-        record(session, None, audit, action, target, reason=note, outcome=outcome)
-
-
-def _apply_pass(hook: Callback, endpoint: VerifiedEndpoint | None, now: datetime) -> None:
-    hook.status = status_after(hook, CallbackTransition.CHALLENGE_PASSED)
-    hook.challenged_at = now
-    hook.challenge_failures, hook.challenge_failing_since = 0, None
-    if hook.status is CallbackStatus.ACTIVE:
-        hook.challenge_due_at = now + RECHALLENGE_INTERVAL
-    if endpoint is not None:
-        hook.endpoint = endpoint
-
-
-def _apply_failure(
-    hook: Callback, reason: ChallengeFailure, now: datetime, *, is_down: bool
-) -> str | None:
-    """Count a failed challenge. If the callback must be suspended, return why."""
-    hook.status = status_after(hook, CallbackTransition.CHALLENGE_FAILED)
-    if is_wrong := not is_down and reason is not ChallengeFailure.UNREACHABLE:
-        since = hook.challenge_failing_since
-        if since is None or since <= now - CHALLENGE_FAILURE_WINDOW:
-            hook.challenge_failures, hook.challenge_failing_since = 0, now
-        hook.challenge_failures += 1
-    if hook.status is CallbackStatus.ACTIVE:
-        if is_wrong and (failures := hook.challenge_failures) >= MAX_CHALLENGE_FAILURES:
-            return f"{failures} challenges failed within an hour (last failure: {reason})"
-        hook.challenge_due_at = now + CHALLENGE_RETRY_DELAY * random.uniform(0.8, 1.2)  # noqa: S311 - Jitter needs no secure randomness.
-    return None
+        record(session, None, audit, action, target, reason=result.note, outcome=outcome)
 
 
 MAX_REASON_LENGTH = 500
@@ -230,8 +187,9 @@ def apply_decision(
     if becomes_active:
         _check_no_overlap(session, hook)
         hook.due_at = hook.challenge_due_at = now
-        hook.challenge_failures, hook.challenge_failing_since = 0, None
         hook.reset_health()
+        if hook.challenge_reason is not None:
+            pacing.pause(hook, now)
     if transition is CallbackTransition.APPROVE:
         hook.approved_at = now
         hook.challenge_due_at = (hook.challenged_at or now) + RECHALLENGE_INTERVAL

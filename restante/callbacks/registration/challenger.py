@@ -24,6 +24,7 @@ from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
     Challenge,
     ChallengeFailure,
+    ChallengeResult,
     check_response,
 )
 from restante.callbacks.registration import approval, host_limit, manage, refusals
@@ -53,9 +54,6 @@ WAIT_SECONDS = 30
 POLLS_PER_SECOND = 4
 _BUSY = "Too many callback challenges and tests are in progress. Retry in a few seconds."
 _REGISTER_AGAIN = "register the callback again"
-
-_WRONG_ANSWERS = frozenset({400, 409, 410, 413, 422})
-"""Any other error status can come from a proxy whose endpoint is down."""
 
 T = TypeVar("T")
 Sleep = Callable[[float], None]
@@ -218,7 +216,7 @@ class Challenger:
             retry_after_seconds=2,
         )
 
-    def _send(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
+    def _send(self, tenant_id: bytes, challenge: Challenge) -> ChallengeResult:
         """Send a challenge, and count its result even if the callback has changed since."""
         started = self.clock()
         result = self.post(tenant_id, challenge)
@@ -230,7 +228,7 @@ class Challenger:
 
     def post(
         self, tenant_id: bytes, challenge: Challenge, *, keep_alive: bool = False
-    ) -> approval.ChallengeResult:
+    ) -> ChallengeResult:
         """Send a challenge and check the response. `keep_alive` shares the deliveries' connections."""
         is_named = self.policy.is_explicitly_allowed(parse_url(challenge.url), Purpose.CALLBACK)
         try:
@@ -245,7 +243,7 @@ class Challenger:
             )
         except (EgressRefused, CallFailed) as error:
             cause = classify_egress_error(error)
-            return approval.ChallengeResult(
+            return ChallengeResult(
                 ChallengeFailure.UNREACHABLE,
                 note=describe_egress_error(error),
                 cause=cause,
@@ -253,10 +251,9 @@ class Challenger:
             )
         reason = check_response(challenge, response)
         endpoint = None if reason else describe_endpoint(self.policy, challenge.url, response)
-        is_down = not response.ok and response.status not in _WRONG_ANSWERS
         shows_status = is_named and reason is ChallengeFailure.STATUS
         detail = refusals.explain_status(response.status) if shows_status else None
-        return approval.ChallengeResult(reason, endpoint, is_down=is_down, detail=detail)
+        return ChallengeResult(reason, endpoint, detail=detail)
 
     def activate(
         self, admin: AdminCaller, public_id: str, transition: CallbackTransition, *, reason: str

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from sqlalchemy import select
@@ -19,7 +19,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.callbacks import callbacks
 from restante.callbacks.callbacks import status_after
-from restante.callbacks.challenge import Challenge, new_challenge
+from restante.callbacks.challenge import Challenge, ChallengeResult, new_challenge
 from restante.callbacks.headers import check_headers
 from restante.callbacks.registration import approval
 from restante.callbacks.registration.host_limit import count_challenge
@@ -57,6 +57,8 @@ class CallbackConfig:
         projects: None means all projects in which the agent has a `callback` grant.
         max_in_flight, timeout_seconds: None keeps the current value, or else the default.
         headers: None keeps the current headers, unless the URL changes.
+        keeps_mode, keeps_projects: A registration has omitted that field, so its value here
+            applies only to a new callback.
     """
 
     target: Target
@@ -65,6 +67,16 @@ class CallbackConfig:
     max_in_flight: int | None
     timeout_seconds: int | None = None
     headers: Mapping[str, str] | None = field(default=None, repr=False)
+    keeps_mode: bool = False
+    keeps_projects: bool = False
+
+    def fill_from(self, hook: Callback) -> CallbackConfig:
+        """Return a copy in which an omitted mode and omitted projects are those of a callback."""
+        return replace(
+            self,
+            mode=hook.mode if self.keeps_mode else self.mode,
+            projects=hook.projects if self.keeps_projects else self.projects,
+        )
 
     def matches(self, hook: Callback) -> bool:
         """Return whether a callback has the same URL, mode and projects, which need approval."""
@@ -113,6 +125,7 @@ def register(
     if (hook := _lock_by_url(session, agent, config)) is None:
         hook = _create(session, agent, secrets, config, secret=secret, audit=audit)
         return Registration(start_challenge(session, hook, secrets), config, config, secret)
+    config = config.fill_from(hook)
     _check_not_stopped(hook, config)
     now = database_now(session)
     live = secrets.load_readable(session, hook.id, now)
@@ -132,13 +145,14 @@ def finish_registration(
     agent: Principal,
     secrets: CallbackSecrets,
     pending: Registration,
-    result: approval.ChallengeResult,
+    result: ChallengeResult,
     *,
     audit: AuditContext,
 ) -> tuple[Callback, str | None]:
     """Apply a registration, and return the callback and the reason why its challenge failed, if any.
 
-    A failure does not change a callback that has ever passed. Raises NotFound or CallbackConflict.
+    A failure changes neither the settings nor the status of a callback that has ever passed. It
+    pauses an approved one, as any failed challenge does. Raises NotFound or CallbackConflict.
     """
     challenge, config = pending.challenge, pending.config
     hook = callbacks.lock_callback(session, agent.tenant_id, challenge.callback_id)
@@ -146,10 +160,13 @@ def finish_registration(
         raise CallbackConflict(approval.CHANGED_MESSAGE)
     _check_not_stopped(hook, config)
     now = database_now(session)
-    reason = approval.find_failure(challenge, result, now)
-    if reason is not None and hook.has_ever_passed:
-        approval.audit_challenge(session, hook, reason, result.note, audit=audit)
-        return hook, reason.value
+    result = approval.check_deadline(challenge, result, now)
+    if result.reason is not None and hook.has_ever_passed:
+        if hook.is_approved:
+            approval.apply_challenge(hook, result, now)
+            session.flush()
+        approval.audit_challenge(session, hook, result, audit=audit)
+        return hook, result.reason.value
     if hook.challenge_id != challenge.id:  # Otherwise this registration has just created it.
         hook.challenge_id = challenge.id
         session.flush()
@@ -166,7 +183,8 @@ def _lock_by_url(session: Session, agent: Principal, config: CallbackConfig) -> 
     """Lock the agent's callback for a URL. Of several, prefer an unchanged and then an active one."""
 
     def rank(hook: Callback) -> tuple[bool, bool, bool, bytes]:
-        return config.matches(hook), hook.status is CallbackStatus.ACTIVE, hook.is_approved, hook.id
+        is_unchanged = config.fill_from(hook).matches(hook)
+        return is_unchanged, hook.status is CallbackStatus.ACTIVE, hook.is_approved, hook.id
 
     query = select(Callback).filter_by(agent_id=agent.id, url=config.target.url, removed_at=None)
     for hook in sorted(session.scalars(query), key=rank, reverse=True):

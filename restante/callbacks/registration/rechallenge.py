@@ -1,21 +1,25 @@
-"""Challenge active callbacks again when their last challenge is old or has failed."""
+"""Send the routine challenges of active callbacks. The dispatcher repeats one that has failed."""
 
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import timedelta
 
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import SERVER
 from restante.callbacks.callbacks import lock_callback
-from restante.callbacks.registration.approval import CHALLENGE_RETRY_DELAY, record_challenge
+from restante.callbacks.registration.approval import record_challenge
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.registration.manage import start_challenge
 from restante.errors import CallbackConflict, NotFound
 from restante.models.callbacks import Callback
 from restante.storage.clock import database_now
 from restante.storage.tenant_status import not_suspended
+
+CHALLENGE_RETRY_DELAY = timedelta(minutes=15)
+"""When a routine challenge is sent again if its result was never recorded, as after a crash."""
 
 
 def challenge_due(challenger: Challenger, *, limit: int) -> int:

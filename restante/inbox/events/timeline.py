@@ -28,7 +28,7 @@ class TimelineKind(StrEnum):
     ATTEMPT_RETURNED = "attempt_returned"  # The holder came back, but got no new lease.
     RELEASED = "released"
     ASKED = "asked"  # The reason is the question's public id. Erasure needs all of these entries.
-    OUTAGE = "outage"  # A release during an outage. See `outages` for the reason.
+    OUTAGE = "outage"  # A release during an outage. See `outages` for the handler's reason.
     LEASE_RELEASED = "lease_released"  # By a member.
     DELIVERED_EARLY = "delivered_early"
     REJECTED = "rejected"
@@ -113,10 +113,13 @@ def is_erased(session: Session, event_id: bytes) -> bool:
     return session.execute(query).first() is not None
 
 
-def count_outages(session: Session, event_id: bytes) -> int:
-    """Return how often an event was released during an outage, as far as its timeline reaches."""
+def count_outages(session: Session, event_id: bytes, *, reason: str | None = None) -> int:
+    """Return how often an event was released during an outage, as far as its timeline reaches.
+
+    With `reason`, only the entries that have this reason count.
+    """
     query = select(EventHistory.entry_id).filter_by(event_id=event_id, kind=TimelineKind.OUTAGE)
-    return count_rows(session, query)
+    return count_rows(session, query if reason is None else query.filter_by(reason=reason))
 
 
 def load_error_codes(

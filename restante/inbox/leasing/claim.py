@@ -62,7 +62,9 @@ class ClaimOptions:
         prefetch: How many more events may be added, to wait in the worker behind those.
         probe: Take the least recently claimed event first. The candidates are the first and the
             last `PROBE_CANDIDATES` events, so that no run of bad events can hide all others.
-        probe_from_end: Of the events that were never claimed, a probe takes the last one first.
+        probe_from_end: Of the events of one priority that were never claimed, a probe takes the
+            last one first.
+        probe_within_priority: A probe takes a higher priority first, even if it was claimed before.
         hold_seconds: Keep the lease for at least this long, as if it were renewed at once. The
             claimed events still show `lease_seconds`.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
@@ -77,6 +79,7 @@ class ClaimOptions:
     prefetch: int = 0
     probe: bool = False
     probe_from_end: bool = False
+    probe_within_priority: bool = False
     lease_seconds: int = 60
     hold_seconds: int = 0
     consumer: str | None = None
@@ -312,10 +315,7 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
     for item in inbox.admitted:
         if inbox.allowance <= 0:
             item.result.reason = "in_flight"
-        queue = remaining
-        if item.request.probe:
-            queue = remaining[::-1] if item.request.probe_from_end else remaining
-            queue = sorted(queue, key=lambda row: (bool(row.claimed_at), row.claimed_at))
+        queue = _sort_for_probe(remaining, item.request) if item.request.probe else remaining
         wanted = queue[: min(inbox.count_wanted(item.request), inbox.allowance)]
         item.events = _fit_page(
             session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)
@@ -326,6 +326,16 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
     # Concurrent claims have skipped the rest, so they must be told to try again.
     for project_id in {row.project_id for row in remaining}:
         notify(session, inbox.agent_id, project_id)
+
+
+def _sort_for_probe(rows: Sequence[EventRow], request: ClaimOptions) -> list[EventRow]:
+    queue = sorted(
+        reversed(rows) if request.probe_from_end else rows,
+        key=lambda row: (bool(row.claimed_at), row.claimed_at, row.rank),
+    )
+    if request.probe_within_priority:
+        queue.sort(key=lambda row: row.rank)
+    return queue
 
 
 def _free_unused_claim_ids(session: Session, inbox: _Inbox) -> None:

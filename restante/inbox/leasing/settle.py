@@ -77,8 +77,9 @@ class Release:
 
     `consumer_exited` lets `restore.restore_lease` undo the release.
 
-    Only callbacks use the last two fields. `outage_error` becomes the event's last error without
-    counting as an attempt. `min_delay_seconds` is a lower bound for the retry delay after `error`.
+    Only callbacks use the last three fields. `outage_error` becomes the event's last error without
+    counting as an attempt, and `outage_note` becomes the reason in its timeline.
+    `min_delay_seconds` is a lower bound for the retry delay after `error`.
     """
 
     event_id: bytes
@@ -91,6 +92,7 @@ class Release:
     question_id: bytes | None = None
     consumer_exited: bool = False
     outage_error: Failure | None = None
+    outage_note: str | None = None
     min_delay_seconds: float = 0
 
 
@@ -124,9 +126,11 @@ class Abandon(Renew):
     """A callback's request to give up an event whose handler may work for another `lease_seconds`.
 
     The lease runs out by itself. Until then, nothing can end the event and free its ordering key.
+    With `outage_note`, the timeline records an outage, as it does for a `Release`.
     """
 
     uses_attempt: bool = True
+    outage_note: str | None = None
 
 
 Settlement = Ack | Release | Reject | Renew
@@ -275,8 +279,7 @@ def _settle_batch(
             renewals.append(_decide_renewal(session, settlement, row, now))
             outcome = _describe_renewal(renewals[-1], now)
             if isinstance(settlement, Abandon):
-                attempts = row.attempts if settlement.uses_attempt else row.attempts - 1
-                _ABANDON.defer(session, [(rows.primary_key(row), (max(attempts, 0),))])
+                _abandon(session, settlement, row, now)
         else:
             change = not_null(_decide(session, agent, settlement, row, now))
             settled.changes.append(change)
@@ -290,6 +293,15 @@ def _settle_batch(
         save_runs(session, runs)
     keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)
     return settled
+
+
+def _abandon(session: Session, settlement: Abandon, row: LockedEvent, now: datetime) -> None:
+    attempts = row.attempts if settlement.uses_attempt else row.attempts - 1
+    _ABANDON.defer(session, [(rows.primary_key(row), (max(attempts, 0),))])
+    if note := settlement.outage_note:
+        kind = timeline.TimelineKind.OUTAGE
+        entry = timeline.TimelineEntry(row.event_id, kind, row.claim_generation, row.consumer, note)
+        timeline.add_entries(session, [entry], now)
 
 
 def _decide(
@@ -322,7 +334,9 @@ def _decide(
         change = transitions.decide(
             row, Trigger.RELEASE, now, not_before=not_before, failure=settlement.outage_error
         )
-        return not_null(change)._replace(is_outage=True, outage=settlement.outage)
+        return not_null(change)._replace(
+            is_outage=True, outage=settlement.outage, note=settlement.outage_note
+        )
     limit = context(session).limits.max_releases
     change = transitions.decide(
         row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit

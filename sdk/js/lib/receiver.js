@@ -9,7 +9,7 @@ import { FIRST_WAIT_SECONDS } from "./outage.js";
 import { platform } from "./platform.js";
 import * as settle from "./settle.js";
 import { systemClock } from "./timing.js";
-import { VerificationError, Verifier } from "./verifier.js";
+import { TimestampError, VerificationError, Verifier } from "./verifier.js";
 
 /**
  * @import { ReceiverOptions } from "../callbacks.js"
@@ -30,6 +30,9 @@ const BODY_WAS_PARSED =
 const BODY_WAS_USED =
   "The request's body has already been read. Call the receiver before any middleware that reads it, or let that " +
   "middleware read request.clone().";
+const LATE =
+  "The handler did not start, because the request is past its deadline or dated in the future. Either the receiver " +
+  "has too few threads for the callback's max_in_flight, or its clock is wrong.";
 const NOT_AN_EVENT =
   "Receiver handles events, but this request is a notification. Register the callback with the mode deliver, or use Verifier.";
 
@@ -78,7 +81,7 @@ export class Receiver {
   };
 
   async #respond(method, url, headers, chunks) {
-    const deadline = systemClock.now() + readTimeout(headers);
+    const receivedAt = systemClock.now();
     const { origin } = this.#options;
     let received;
     try {
@@ -86,6 +89,7 @@ export class Receiver {
       if (body === null) return this.#refuse(413, "The body is too large.");
       received = await this.#verifier.verify(method, origin ? replaceOrigin(url, origin) : url, headers, body);
     } catch (error) {
+      if (error instanceof TimestampError) return this.#reportOutage(LATE);
       if (error instanceof VerificationError) return this.#refuse(401, error.message);
       // A framework's error page would show the error to the caller.
       this.#log.error(`A request to the callback could not be verified: ${error}`);
@@ -96,6 +100,8 @@ export class Receiver {
       this.#log.error(NOT_AN_EVENT);
       return { status: 501, headers: { "content-type": "text/plain" }, body: NOT_AN_EVENT };
     }
+    const deadline = computeDeadline(headers, receivedAt);
+    if (deadline <= systemClock.now()) return this.#reportOutage(LATE);
     const delivery = new Delivery(received.body, systemClock);
     delivery.agentId = this.#options.client?.agentId ?? null;
     delivery.leaseDeadline = deadline; // The server renews the lease until then.
@@ -112,15 +118,24 @@ export class Receiver {
     return { status };
   }
 
+  /** Log why no handler can run, and return a response that uses no attempt of the event. */
+  #reportOutage(reason) {
+    this.#log.warn(`Reporting an outage reason=${reason}`);
+    const headers = { ...JSON_HEADERS, [OUTCOME_HEADER]: "outage" };
+    return { status: 503, headers, body: stringifyJson({ outage: { reason } }) };
+  }
+
   /**
    * Return the handler's outcome, or null if it has stopped.
    * @param {Delivery} delivery
    * @returns {Promise<Outcome | null>}
    */
   async #callHandler(delivery) {
+    const seconds = Math.round(delivery.leaseRemainingMs / 1000);
     const timer = setTimeout(() => {
       this.#log.warn(
-        `The handler reached the callback's timeout event_id=${delivery.event.event_id}. Increase timeoutSeconds.`,
+        `The handler reached the callback's timeout event_id=${delivery.event.event_id}. It had ${seconds} seconds. ` +
+          "Increase timeoutSeconds. If that is already longer, the receiver is overloaded or has a wrong clock.",
       );
       delivery.stop("timeout");
     }, delivery.leaseRemainingMs);
@@ -143,7 +158,7 @@ export class Receiver {
     const name = outcome instanceof settle.Turn ? "Turn" : "Ask";
     const { event, generation, unsentProgress: progress } = delivery;
     const settlement = settle.leaseOutcome(outcome);
-    if (settlement.outage) settlement.delaySeconds ??= FIRST_WAIT_SECONDS; // A turn does not pause the callback.
+    if (settlement.outage) settlement.delaySeconds ??= FIRST_WAIT_SECONDS; // A turn does not slow the callback.
     try {
       this.#client ??= new Client();
       const client = limitWaits(this.#client, delivery);
@@ -157,11 +172,10 @@ export class Receiver {
           error?.retryAfterSeconds,
         );
       }
-      // The sender can read a failure, so only the log has the details.
+      // Members can read an outage, so only the log has the details.
       this.#log.warn(`Settling failed event_id=${event.event_id} error=${error.message}`);
       if (hasLeaseEnded(error)) return null;
-      return settle.failAttempt(
-        "credentials_required",
+      return settle.buildOutageRelease(
         `The handler returned ${name}, which needs the credentials of the callback's agent. Set RESTANTE_URL, ` +
           "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET for the receiver, or pass { client } to Receiver.",
       );
@@ -204,9 +218,13 @@ function limitWaits(client, delivery) {
 const hasLeaseEnded = (error) =>
   error instanceof errors.StaleClaim || error.failures?.some(({ problem }) => problem?.type?.endsWith("stale-claim"));
 
-/** Return the seconds for which the server waits for the response. */
-const readTimeout = ({ "restante-timeout": text }) =>
-  /^[0-9]{1,3}$/.test(text) ? Number(text) : DEFAULT_TIMEOUT_SECONDS;
+/** Return when the server stops waiting for a verified request, in the seconds of `systemClock`. */
+function computeDeadline({ "restante-timeout": text, "webhook-timestamp": timestamp }, receivedAt) {
+  const timeout = /^[0-9]{1,3}$/.test(text) ? Number(text) : DEFAULT_TIMEOUT_SECONDS;
+  // The timestamp is rounded down to a second. A clock that is behind must not add time.
+  const age = Date.now() / 1000 - (Number(timestamp) + 1);
+  return Math.min(systemClock.now() - age, receivedAt) + timeout;
+}
 
 /** Return `origin` with the path and the query of `url`, which may be relative. */
 const replaceOrigin = (url, origin) => origin.replace(/\/$/, "") + url.replace(ORIGIN, "");

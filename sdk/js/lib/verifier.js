@@ -23,7 +23,9 @@ const HMAC = { name: "HMAC", hash: "SHA-256" };
 
 /** The request is forged, expired or replayed. Respond with 401. */
 export class VerificationError extends RestanteError {}
-restoreNames({ VerificationError });
+/** The request is signed with the secret, but its time is too old or in the future. */
+export class TimestampError extends VerificationError {}
+restoreNames({ VerificationError, TimestampError });
 
 /** Checks the Standard Webhooks signature with the secrets, and the RFC 9421 signature with the server's key set. */
 export class Verifier {
@@ -59,6 +61,9 @@ export class Verifier {
       return { kind: "challenge", response: await this.#respondToChallenge(message.challenge) };
     }
     let signed = await this.#verifyHmac(headers, body);
+    if (Math.abs(this.#clock() - Number(headers["webhook-timestamp"])) > MAX_AGE_SECONDS) {
+      throw new TimestampError("The webhook-timestamp header is too old or in the future.");
+    }
     if (this.#serverKeys)
       signed = await verifySignature(this.#serverKeys, { method, url, headers, body }, this.#clock());
     await this.#rejectReplay(signed);
@@ -81,9 +86,6 @@ export class Verifier {
     const { "webhook-id": id, "webhook-timestamp": timestamp = "", "webhook-signature": signatures = "" } = headers;
     if (!id || !/^[0-9]{1,12}$/.test(timestamp)) {
       throw new VerificationError("The webhook-id or webhook-timestamp header is missing or malformed.");
-    }
-    if (Math.abs(this.#clock() - Number(timestamp)) > MAX_AGE_SECONDS) {
-      throw new VerificationError("The webhook-timestamp header is too old or in the future.");
     }
     const prefix = utf8(`${id}.${timestamp}.`);
     const signed = new Uint8Array(prefix.length + body.length);
@@ -195,7 +197,7 @@ async function verifySignature(keys, request, now) {
     throw new VerificationError("The signature lacks its created or expires parameter.");
   }
   if (now < created - MAX_CLOCK_SKEW_SECONDS || now > Math.min(expires, created + MAX_AGE_SECONDS)) {
-    throw new VerificationError("The signature is too old or in the future.");
+    throw new TimestampError("The signature is too old or in the future.");
   }
   if (headers["content-digest"] !== (await contentDigest(body))) {
     throw new VerificationError("The content-digest header does not match the body.");

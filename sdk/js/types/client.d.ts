@@ -417,7 +417,10 @@ export class Client {
 
   /** The URLs to which the server posts this agent's events. `project` limits the token to that project. */
   readonly callbacks: {
-    /** Register a running HTTPS endpoint, with its `whsec_` secret. It gets events once an admin approves it. */
+    /**
+     * Register a running HTTPS endpoint, with its `whsec_` secret. It gets events once an admin approves it.
+     * If the URL is already registered, an omitted option keeps its value.
+     */
     create(
       url: string,
       secret: string,

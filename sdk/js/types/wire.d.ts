@@ -170,7 +170,7 @@ export interface Callback {
   /** When the callback last passed a challenge. */
   challenged_at: string | null;
   approved_at: string | null;
-  /** How often in a row the callback has had to wait, because of an outage or a 429. */
+  /** How often in a row the callback has had to wait, because of an outage, a rate limit or a failed challenge. */
   failures: number;
   /** When the current series of failures began. */
   failing_since: string | null;

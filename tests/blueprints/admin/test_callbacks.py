@@ -145,21 +145,20 @@ def test_changing_the_mode_requires_a_new_approval(
 
 
 @pytest.mark.parametrize("status", [200, 204, 410])
-def test_only_three_wrong_answers_to_challenges_suspend_the_callback(
+def test_failed_challenges_pause_the_callback_and_never_suspend_it(
     fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller, status: int
 ) -> None:
     callback_id = registered(callback_agent)
     decided(admin, callback_id, "approve")
     receiver = fake_receiver.receiver
     path = f"A/callbacks/{callback_id}"
-    seen = []
     for code in (None, 404, 502, status, status, status):
         receiver.failing = None if code else FailureCause.CONNECT
         receiver.answering = lambda _, code=code: http(b"", status=code)
         assert callback_agent.post(f"{path}/challenge").json["reason"]
-        seen.append(callback_agent.get(path).json["status"])
-    assert seen == ["active"] * 5 + ["suspended"]
-    assert "3 challenges" in callback_agent.get(path).json["status_reason"]
+        reported = callback_agent.get(path).json
+        assert (reported["status"], reported["circuit"]) == ("active", "open")
+    decided(admin, callback_id, "suspend")
     receiver.answering = right()
     assert callback_agent.post(f"{path}/challenge").json["status"] == "suspended"
     assert decided(admin, callback_id, "resume").json["status"] == "active"

@@ -14,6 +14,7 @@ from tests.blueprints.support.callbacks import (
     deliveries_get,
     http,
     registered,
+    right,
 )
 from tests.blueprints.support.problems import problem
 from tests.support.jobs import make_job
@@ -99,7 +100,9 @@ def test_callback_reports_circuit_state_and_suspension(
         e for e in callback_agent.get("A/inbox").json["events"] if e["producer"]["kind"] == "server"
     ]
     assert event["payload"]["type"] == "callback_suspended"
-    decided(admin, callback_id, "resume")
+    assert decided(admin, callback_id, "resume").json["circuit"] == "open"
+    fake_receiver.receiver.answering = right()
+    callback_agent.post(f"{path}/challenge")
     reported = callback_agent.get(path).json
     assert (reported["circuit"], reported["suspended_at"], reported["failures"]) == (
         "closed",

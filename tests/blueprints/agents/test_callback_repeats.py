@@ -46,6 +46,17 @@ def test_omitted_limits_and_headers_are_kept(webhook: CallbackSetup) -> None:
     assert b"X-Key: value" in webhook.outside.receiver.requests[-1]
 
 
+def test_omitted_mode_and_projects_are_kept(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new(mode="notify", projects=["main"])
+    webhook.outside.receiver.answering = right(NEW_SECRET)
+    body = {"url": URL, "secret": NEW_SECRET}
+    kept = webhook.agent.post("A/callbacks", body).json
+    assert (kept["status"], kept["mode"], kept["projects"]) == ("active", "notify", ["main"])
+    assert load_secrets(webhook, callback_id) == [NEW_SECRET, SECRET]
+    widened = webhook.agent.post("A/callbacks", body | {"projects": None}).json
+    assert (widened["status"], widened["projects"]) == ("pending_approval", None)
+
+
 def test_corrected_registration_keeps_the_id_but_not_the_secret(webhook: CallbackSetup) -> None:
     callback_id = register(webhook.agent, secret=NEW_SECRET).json["callback_id"]
     assert repeat(webhook) == (callback_id, "pending_approval")
@@ -71,9 +82,8 @@ def test_registration_replaces_an_unreadable_secret(webhook: CallbackSetup) -> N
 
 
 @pytest.mark.parametrize("is_down", [False, True])
-def test_failure_and_its_replay_change_nothing(webhook: CallbackSetup, *, is_down: bool) -> None:
+def test_failure_and_its_replay_change_no_setting(webhook: CallbackSetup, *, is_down: bool) -> None:
     callback_id = webhook.approve_new()
-    before = webhook.row(callback_id)
     if is_down:
         webhook.fail_all_with(503)
     for number in range(24):
@@ -81,7 +91,12 @@ def test_failure_and_its_replay_change_nothing(webhook: CallbackSetup, *, is_dow
         response = register(webhook.agent, secret=NEW_SECRET, mode="notify", headers=key)
         assert problem(response) == (422, "challenge-failed")
         assert response.json["callback_id"] == callback_id
-    assert (webhook.row(callback_id), load_secrets(webhook, callback_id)) == (before, [SECRET])
+    row = webhook.row(callback_id)
+    assert (row.status, row.mode, load_secrets(webhook, callback_id)) == (
+        "active",
+        "deliver",
+        [SECRET],
+    )
 
 
 def test_suspension_and_rejection_stay(webhook: CallbackSetup) -> None:

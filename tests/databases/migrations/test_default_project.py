@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
-from sqlalchemy import Connection, column, insert, select, table
+from sqlalchemy import select
 
 from restante.ids import new_id
 from restante.models.accounts import Client
 from restante.storage.engine import make_engine
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
+from tests.databases.migrations.old_rows import add_row
 
 DEFAULT_BY_SCOPES = {
     "agent:old:read agent:new:publish": "new",
@@ -22,10 +22,6 @@ DEFAULT_BY_SCOPES = {
     "tenant:memory:write": "old",
     "": None,
 }
-
-
-def add_row(connection: Connection, table_name: str, **row: Any) -> None:
-    connection.execute(insert(table(f"restante_{table_name}", *map(column, row))), row)
 
 
 def test_default_is_the_oldest_publishable_project_or_else_the_oldest_usable(

@@ -55,6 +55,7 @@ CHECKSUMS = {
         "mysql": "93e13646160b9019",
         "oceanbase": "49ac31ab8919d5fe",
     },
+    "0024": {"sqlite": "8320aa4e591a601f", "mysql": "4966cbdf247e071a"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

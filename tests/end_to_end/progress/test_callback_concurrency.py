@@ -6,11 +6,15 @@ from random import Random
 
 import pytest
 
+from restante.accounts.throttle import notify_agent
+from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.challenge import CHALLENGE_TIMEOUT_SECONDS
+from restante.callbacks.delivery.loop import DeliveryLoop
 from restante.egress.errors import FailureCause
 from restante.inbox.leasing.settle import Ack, Release, Renew, Settlement, settle_one
 from tests.end_to_end.progress.endpoint import HOUR, MINUTE, TIMEOUT_SECONDS, Answer, Endpoint
 from tests.restante.callbacks.fakes import VERBS
+from tests.support.databases.statements import collect_statements
 
 COMPLETED, UNTOUCHED = ("completed", 1), ("pending", 0)
 
@@ -177,3 +181,76 @@ def test_callback_keeps_ten_places_when_others_have_used_up_the_sockets(
     endpoint.publish(30)
     endpoint.run(4)
     assert (max(endpoint.open_counts), set(endpoint.list_states())) == (10, {COMPLETED})
+
+
+def test_slow_handlers_stay_busy_although_some_time_out(endpoint: Endpoint) -> None:
+    endpoint.handle = lambda number: endpoint.work(6) if number % 20 else FailureCause.TIMEOUT
+    endpoint.publish(600, max_attempts=1)
+    endpoint.run(5 * MINUTE)
+    last = [sent.number for sent in endpoint.requests if sent.number and sent.at >= 4 * MINUTE]
+    assert sum(6 if number % 20 else TIMEOUT_SECONDS for number in last) / MINUTE >= 8
+
+
+@pytest.mark.parametrize(("places", "second"), [(10, COMPLETED), (1, UNTOUCHED)])
+def test_resumed_callback_uses_its_free_places_beside_an_old_request(
+    endpoint: Endpoint, places: int, second: tuple[str, int]
+) -> None:
+    endpoint.configure(timeout_seconds=300, max_in_flight=places)
+    endpoint.handle = lambda number: 204 if number else endpoint.work(200)
+    endpoint.publish()
+    endpoint.run(1)
+    for transition in (CallbackTransition.SUSPEND, CallbackTransition.RESUME):
+        endpoint.hooks.decide(endpoint.callback, transition)
+    endpoint.publish()
+    endpoint.run(2)
+    assert endpoint.list_states() == [("claimed", 1), second]
+    endpoint.run(210)
+    assert (endpoint.list_states(), endpoint.dispatcher.loops) == ([COMPLETED] * 2, [])
+
+
+@pytest.mark.all_databases
+@pytest.mark.parametrize("obstacle", ["paused", "max_claims_per_hour", "max_in_flight", "places"])
+def test_callback_that_cannot_send_writes_nothing_and_continues_at_once(
+    endpoint: Endpoint, obstacle: str
+) -> None:
+    endpoint.handle = lambda number: 204 if number else 202
+    if obstacle == "places":
+        endpoint.configure(max_in_flight=1)
+    elif obstacle != "paused":
+        endpoint.inbox.set_limits(**{obstacle: 1})
+    endpoint.publish()
+    endpoint.run(1)
+    endpoint.inbox.set_limits(paused=obstacle == "paused")
+    endpoint.publish()
+    with collect_statements(endpoint.inbox.database.engine) as statements:
+        for _ in range(30):
+            endpoint.run(1)
+    assert len(statements) >= 30
+    assert [text for text in statements if text.startswith(("INSERT", "UPDATE", "DELETE"))] == []
+    assert endpoint.list_states() == [("claimed", 1), UNTOUCHED]
+    if obstacle in ("max_in_flight", "places"):
+        settle(endpoint, Ack(endpoint.event_ids[0], 1))
+    else:
+        endpoint.inbox.set_limits(paused=False, max_claims_per_hour=None)
+        agent = endpoint.inbox.agent
+        endpoint.inbox.run(lambda s: notify_agent(s, agent.tenant_id, agent.id))
+    endpoint.run(1)
+    assert endpoint.list_states()[1] == COMPLETED
+
+
+def test_event_that_arrives_while_a_loop_ends_needs_no_poll(
+    endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = DeliveryLoop.run
+
+    def run_and_publish(loop: DeliveryLoop) -> None:
+        run(loop)
+        if len(endpoint.event_ids) == 1:
+            endpoint.publish()
+
+    monkeypatch.setattr(DeliveryLoop, "run", run_and_publish)
+    endpoint.run(1)
+    monkeypatch.setattr(endpoint.dispatcher, "poll", lambda: None)
+    endpoint.publish()
+    endpoint.run(1)
+    assert endpoint.list_states() == [COMPLETED] * 2

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import pairwise
 from random import Random
 
 import pytest
+from sqlalchemy import select
 
 from restante.egress.errors import FailureCause
+from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
+from restante.models.inbox import EventHistory
+from restante.storage.loading import count_rows
 from restante_agent import Delivery, Outage
 from tests.blueprints.support.callbacks import http
 from tests.end_to_end.progress.endpoint import HOUR, MINUTE, TIMEOUT_SECONDS, Answer, Endpoint
@@ -16,6 +21,7 @@ COMPLETED, UNTOUCHED, QUARANTINED = ("completed", 1), ("pending", 0), ("quaranti
 UNAVAILABLE = http(b"", status=503, fields="Retry-After: 600\r\n")
 FAILURES: dict[str, Answer] = {
     "callback_302": 302,
+    "callback_400": 400,
     "callback_403": 403,
     "callback_500": 500,
     "callback_timeout": FailureCause.TIMEOUT,
@@ -52,7 +58,7 @@ def test_new_event_does_not_wait_for_the_backoff_of_a_bad_one(endpoint: Endpoint
 
 
 def test_worker_can_claim_an_event_during_a_pause(endpoint: Endpoint) -> None:
-    endpoint.gateway = lambda: 503
+    endpoint.gateway = lambda: 502
     endpoint.publish()
     endpoint.run(5)
     assert endpoint.count_runs(0) == len(endpoint.inbox.take()) == 1
@@ -75,7 +81,10 @@ def test_run_that_fills_the_probes_candidates_does_not_hide_the_newest_event(
     assert endpoint.list_states()[-1] == COMPLETED
 
 
-@pytest.mark.parametrize(("part", "answer"), [("gateway", 500), ("gateway", 404), ("handle", 503)])
+@pytest.mark.parametrize(
+    ("part", "answer"),
+    [("gateway", 400), ("gateway", 404), ("gateway", 500), ("gateway", 503), ("handle", 503)],
+)
 def test_outage_uses_no_attempts_and_few_requests(
     endpoint: Endpoint, part: str, answer: Answer
 ) -> None:
@@ -304,44 +313,130 @@ def test_endpoint_that_hangs_costs_only_the_open_requests_one_attempt(endpoint: 
     assert endpoint.list_states() == [("completed", 2)] * 10 + [COMPLETED] * 5
 
 
-@pytest.mark.parametrize(
-    ("answer", "ending"), [(502, UNTOUCHED), (FailureCause.TIMEOUT, QUARANTINED)]
-)
-def test_event_that_stops_the_endpoint_lets_the_others_complete(
-    endpoint: Endpoint, answer: Answer, ending: tuple[str, int]
-) -> None:
+def crash_on(endpoint: Endpoint, bad_number: int, answer: Answer = 502) -> None:
+    """Let one event stop the endpoint for a while. The requests that are open then fail with it."""
     back_at = 0.0
 
     def handle(number: int) -> Answer:
         nonlocal back_at
-        if number > 0:
-            return 204
-        back_at = endpoint.now + TIMEOUT_SECONDS + 5
-        return answer
+        started_at = endpoint.now
+        if number == bad_number:
+            back_at = endpoint.now + TIMEOUT_SECONDS + 5
+        else:
+            endpoint.work(3)
+        return answer if back_at > started_at else 204
 
     endpoint.handle = handle
     endpoint.gateway = lambda: answer if endpoint.now < back_at else None
-    endpoint.publish(4)
+
+
+@pytest.mark.parametrize("answer", [502, 504, FailureCause.TIMEOUT, FailureCause.PROTOCOL])
+def test_event_that_stops_the_endpoint_is_quarantined_and_frees_its_key(
+    endpoint: Endpoint, answer: Answer
+) -> None:
+    crash_on(endpoint, 0, answer)
+    endpoint.publish(2, ordering_key="k")
+    endpoint.publish(3)
     endpoint.run(3 * HOUR)
     first, *others = endpoint.list_states()
-    assert (first, [status for status, _ in others]) == (ending, ["completed"] * 3)
+    assert (first, [status for status, _ in others]) == (QUARANTINED, ["completed"] * 4)
+    assert endpoint.count_runs(0) == (6 if isinstance(answer, int) else 5)
+
+
+@pytest.mark.parametrize("places", [10, 100])
+@pytest.mark.parametrize(("count", "bad_number"), [(2, 0), (2, 1), (10, 5), (30, 9)])
+def test_events_beside_a_crash_complete_although_they_have_the_same_retry_delay(
+    endpoint: Endpoint, places: int, count: int, bad_number: int
+) -> None:
+    endpoint.configure(max_in_flight=places)
+    crash_on(endpoint, bad_number)
+    endpoint.publish(count, max_attempts=3, backoff=(1, 1))
+    endpoint.run(HOUR)
+    statuses = [status for status, _ in endpoint.list_states()]
+    assert (statuses.pop(bad_number), set(statuses)) == ("quarantined", {"completed"})
+
+
+@pytest.mark.all_databases
+def test_other_outages_do_not_use_up_the_free_failure(endpoint: Endpoint) -> None:
+    endpoint.publish(max_attempts=1)
+    for status in (429, 503, 502):
+        endpoint.gateway = partial(int, status)
+        endpoint.run(15 * MINUTE)
+        assert (
+            endpoint.inbox.read(endpoint.event_ids[0])["last_error"]["code"] == f"callback_{status}"
+        )
+    endpoint.gateway = lambda: None
+    endpoint.run(15 * MINUTE)
+    assert endpoint.list_states() == [COMPLETED]
+
+
+@pytest.mark.long_simulation(reason="Each case sends about 7,000 requests.")
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize("status", [None, 502, 503])
+def test_weekend_outage_uses_no_attempt_and_keeps_timelines_short(
+    endpoint: Endpoint, status: int | None
+) -> None:
+    endpoint.hooks.receiver.failing = None if status else FailureCause.CONNECT
+    endpoint.gateway = lambda: status
+    endpoint.publish(15, max_attempts=1)
+    endpoint.run(63 * HOUR)
+    assert endpoint.list_states() == [UNTOUCHED] * 15
+    assert 0.5 <= len(endpoint.hooks.receiver.addresses) / (63 * 60) <= 3
+    entries = endpoint.inbox.run(lambda s: count_rows(s, select(EventHistory.entry_id)))
+    assert entries <= 15 * MAX_TIMELINE_ENTRIES
+    endpoint.hooks.receiver.failing, endpoint.gateway = None, lambda: None
+    endpoint.run(15 * MINUTE)
+    assert endpoint.list_states() == [COMPLETED] * 15
+
+
+@pytest.mark.parametrize("outages", [1, 2, 3, 4, 5])
+def test_priorities_hold_after_an_outage(endpoint: Endpoint, outages: int) -> None:
+    endpoint.handle = lambda _: 503
+    endpoint.publish()
+    while endpoint.count_runs(0) < outages:
+        endpoint.run(0.5)
+    endpoint.handle = lambda _: 204
+    for count, priority in ((1, 100), (30, 0), (1, 50)):
+        endpoint.publish(count, priority=priority)
+    endpoint.run(15 * MINUTE)
+    assert [sent.number for sent in endpoint.requests if sent.number][:2] == [1, 32]
+
+
+def test_urgent_event_that_met_the_outage_follows_the_first_success(endpoint: Endpoint) -> None:
+    endpoint.configure(max_in_flight=2)
+    endpoint.handle = lambda _: 503 if endpoint.now < 20 else endpoint.work(1)
+    endpoint.publish(priority=100)
+    endpoint.publish(30)
+    endpoint.run(5 * MINUTE)
+    assert 0 in [sent.number for sent in endpoint.requests if sent.at >= 20][:2]
+
+
+def test_urgent_events_that_always_get_503_do_not_starve_the_others(endpoint: Endpoint) -> None:
+    fail_first(endpoint, 40, 503)
+    endpoint.publish(40, priority=100)
+    endpoint.publish(5)
+    endpoint.run(30 * MINUTE)
+    assert endpoint.list_states() == [UNTOUCHED] * 40 + [COMPLETED] * 5
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_limit_of_one_request_at_a_time_uses_no_attempts(endpoint: Endpoint, status: int) -> None:
+@pytest.mark.parametrize(("interval", "seconds"), [(0.2, 2 * MINUTE), (5, HOUR)])
+def test_rate_limit_uses_no_attempts_and_gets_no_challenges(
+    endpoint: Endpoint, status: int, interval: float, seconds: int
+) -> None:
     free_at = 0.0
 
     def limit() -> Answer | None:
         nonlocal free_at
         if endpoint.now < free_at:
             return status
-        free_at = endpoint.now + 5
+        free_at = endpoint.now + interval
         return None
 
     endpoint.gateway = limit
-    endpoint.publish(10, max_attempts=1)
-    endpoint.run(HOUR)
-    assert endpoint.list_states() == [COMPLETED] * 10
+    endpoint.publish(20, max_attempts=1)
+    endpoint.run(seconds)
+    assert (endpoint.list_states(), endpoint.count_runs(None)) == ([COMPLETED] * 20, 0)
 
 
 def test_429_pauses_every_event_for_its_retry_after(endpoint: Endpoint) -> None:

@@ -76,7 +76,7 @@ class Hooks:
     def lease(self, *callbacks: Callback, capacity: Capacity | None = None) -> list[CallbackLease]:
         """Lease those of the callbacks that have work."""
         ids = [callback.id for callback in callbacks]
-        return self.database.run(lambda s: lease_callbacks(s, ids, capacity or Capacity()))[0]
+        return self.database.run(lambda s: lease_callbacks(s, ids, capacity or Capacity())).leases
 
     def run_lease(self, lease: CallbackLease) -> int:
         """Run a lease's loop, and return the number of deliveries."""

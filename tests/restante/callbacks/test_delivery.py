@@ -103,8 +103,8 @@ def test_202_leaves_settling_to_the_receiver_up_to_its_limit(
     assert [state for state, _ in states(inbox)][2] == "pending"
 
 
-@pytest.mark.parametrize("status", [400, 409, 413, 422])
-def test_400_409_413_and_422_are_failed_attempts_of_the_event(
+@pytest.mark.parametrize("status", [409, 413, 422])
+def test_409_413_and_422_are_failed_attempts_of_the_event(
     hooks: Hooks, inbox: AgentInbox, status: int
 ) -> None:
     inbox.publish()
@@ -117,7 +117,7 @@ def test_400_409_413_and_422_are_failed_attempts_of_the_event(
     assert hooks.attempts(callback) == [("refused", status)] * sent
 
 
-@pytest.mark.parametrize("status", [302, 401, 403, 404, 405, 408, 429, 500, 503])
+@pytest.mark.parametrize("status", [302, 400, 401, 403, 404, 405, 408, 429, 500, 503])
 def test_transport_failure_counts_only_against_the_callback(
     hooks: Hooks, inbox: AgentInbox, status: int
 ) -> None:
@@ -149,7 +149,8 @@ def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
         challenges += challenge_due(hooks.challenger, limit=5)
         hooks.pass_once()
         pass_time(hooks.database, 15 * 60)
-    assert challenges >= hours * 2
+    assert challenges == 1  # The dispatcher has sent the others.
+    assert len(hooks.receiver.addresses) >= hours * 2
     assert states(inbox) == [("pending", 0)] * 4
 
     hooks.receiver.failing = None

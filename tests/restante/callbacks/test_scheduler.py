@@ -71,10 +71,8 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: A
     assert challenge_due(hooks.challenger, limit=5) == 0
     pass_time(hooks.database, days=3, seconds=1)
     answer_with(hooks, 200)  # Without the response to the challenge.
-    for _ in range(3):
-        assert challenge_due(hooks.challenger, limit=5) == 1
-        pass_time(hooks.database, 20 * 60)
-    assert hooks.now(callback).status == "suspended"
+    assert challenge_due(hooks.challenger, limit=5) == 1
+    assert hooks.now(callback).is_paused
 
 
 def test_every_resume_is_followed_by_a_challenge(hooks: Hooks, inbox: AgentInbox) -> None:

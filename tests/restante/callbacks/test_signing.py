@@ -86,7 +86,7 @@ def test_standard_webhooks_with_both_secrets() -> None:
         (299, DeliveryOutcome.DELIVERED),
         (202, DeliveryOutcome.ACCEPTED),
         (410, DeliveryOutcome.GONE),
-        (400, DeliveryOutcome.USES_ATTEMPT),
+        (400, DeliveryOutcome.USES_NO_ATTEMPT),
         (422, DeliveryOutcome.USES_ATTEMPT),
         (404, DeliveryOutcome.USES_NO_ATTEMPT),
         (499, DeliveryOutcome.USES_NO_ATTEMPT),

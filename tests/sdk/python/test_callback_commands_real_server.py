@@ -44,6 +44,8 @@ def test_callback_with_a_failed_challenge_is_listed_and_removed(
     assert (updated["timeout_seconds"], updated["header_names"]) == (300, ["authorization"])
     lowered = json.loads(run("update", found["callback_id"], "--max-in-flight=1", "--json"))
     assert (updated["max_in_flight"], lowered["max_in_flight"]) == (3, 1)
-    assert "challenge_failed" in run("list")
+    run(*register, "--mode=notify", code=3)
+    run(*register, code=3)
+    assert {"challenge_failed", "notify"} <= set(run("list").split())
     assert run("remove", found["callback_id"]) == f"Removed {found['callback_id']}.\n"
     assert run("list") == "No callbacks.\n"

@@ -8,7 +8,7 @@ from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
-from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Outage, Turn
+from restante_agent.types.outcomes import Action, Ask, Outage, Turn
 from restante_agent.worker import actions
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
@@ -27,7 +27,7 @@ class ApiSettler:
 
     async def settle(
         self, runtime: Runtime, delivery: WorkerDelivery, action: Ask | Turn
-    ) -> AttemptFailed | Outage | None:
+    ) -> Outage | None:
         """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
         name, event_id = type(action).__name__, delivery.event.event_id
         try:
@@ -40,11 +40,10 @@ class ApiSettler:
             reason = f"The receiver could not send the handler's {name}: {error}"
             return actions.make_outage(reason, errors.get_retry_after(error))
         except errors.RestanteError as error:
-            # The sender can read a failure, so only the log has details such as the saved logins.
+            # Members can read an outage, so only the log has details such as the saved logins.
             log.warning("Settling failed event_id=%s error=%s", event_id, error)
             if not _has_lease_ended(error):
-                return AttemptFailed(
-                    "credentials_required",
+                return Outage(
                     f"The handler returned {name}, which needs the credentials of the callback's"
                     " agent. Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET for the"
                     " receiver, run `restante-agent login`, or pass client= to Receiver.",
@@ -69,7 +68,7 @@ async def _send(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> N
     if (progress := delivery.unsent_progress) is not None:
         await client.renew(delivery.event.event_id, delivery.generation, progress=progress)
     if isinstance(ending := actions.get_ending(action), Outage):
-        delay = ending.seconds or FIRST_WAIT_SECONDS  # A turn does not pause the callback.
+        delay = ending.seconds or FIRST_WAIT_SECONDS  # A turn does not slow the callback.
         action = actions.replace_release(action, Outage(ending.reason, delay))
     await actions.settle_once(client, delivery, action)
 

@@ -31,15 +31,21 @@ from restante_agent.callbacks.responses import (
     Response,
     build_outcome_response,
     refuse_request,
+    report_outage,
 )
 from restante_agent.callbacks.runtimes import AsyncRuntime, BlockingRuntime, Runtime
-from restante_agent.callbacks.verifier import ChallengeResponse, VerificationError, Verifier
+from restante_agent.callbacks.verifier import (
+    ChallengeResponse,
+    TimestampError,
+    VerificationError,
+    Verifier,
+)
 from restante_agent.client import AsyncClient, Client, run_blocking
 from restante_agent.errors import ConfigurationError, Stopped
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.types import ClaimedEvent, StopReason
 from restante_agent.types.decoding import decode
-from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Turn
+from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Outage, Turn
 from restante_agent.worker import actions
 from restante_agent.worker.agent import await_in_context, get_call_soon
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
@@ -48,6 +54,15 @@ _DEFAULT_TIMEOUT_SECONDS = 60
 _EXITED = (
     "The handler exited with {code!r}. If it did not call sys.exit, the web server stopped it."
     " Raise the web server's timeout, such as gunicorn's --timeout."
+)
+_LATE = (
+    "The handler did not start, because the request is past its deadline or dated in the future."
+    " Either the receiver has too few threads for the callback's max_in_flight, or its clock is"
+    " wrong."
+)
+_TIMED_OUT = (
+    "The handler reached the callback's timeout event_id=%s. It had %.0f seconds. Increase"
+    " timeout_seconds. If that is already longer, the receiver has too few threads or a wrong clock."
 )
 _NOT_AN_EVENT = (
     "Receiver handles events, but this request is a notification. Register the callback with the"
@@ -66,7 +81,8 @@ class Receiver:
 
     Args:
         handler: A handler for `Agent` or `AsyncAgent`. It can run for several events at once. Its
-            delivery is stopped at the callback's timeout, which cancels an async handler.
+            delivery is stopped at the callback's timeout, which cancels an async handler. The
+            timeout counts from the time at which the server signed the request.
         secrets: The callback's secrets, newest first. The default is RESTANTE_CALLBACK_SECRET.
             While there is none, each request gets 503 and the log says why.
         client: The client that sends `Ask` and `Turn`. Other outcomes need no credentials. The
@@ -101,6 +117,7 @@ class Receiver:
         self._handler, self._origin, self._send_traces = handler, origin, send_traces
         self._outage_errors = checks.check_outage_errors(outage_errors)
         self._verifier = Verifier(secrets=secrets, jwks=jwks, _clock=_clock)
+        self._clock = _clock
         self._api = ApiSettler(client)
         self._agent_id = client.session.agent_id if client else None
         # FastAPI's `add_route` accepts an ASGI application, but its annotation does not.
@@ -125,11 +142,13 @@ class Receiver:
         return run_blocking(self._respond(BlockingRuntime(), Request(method, url, headers, body)))
 
     async def _respond(self, runtime: Runtime, request: Request) -> Response:
-        deadline = elapsed_seconds() + _read_timeout(request.headers)
+        received_at = elapsed_seconds()
         if self._origin:
             request = request._replace(url=replace_origin(request.url, self._origin))
         try:
             message = await runtime.call(self._verifier.verify, *request)
+        except TimestampError:
+            return report_outage(_LATE)
         except VerificationError as error:
             return refuse_request(401, error)
         except ConfigurationError as error:
@@ -143,7 +162,13 @@ class Receiver:
         if "claim_generation" not in message.body:
             log.error(_NOT_AN_EVENT)
             return _NOT_AN_EVENT.encode(), 501, {"Content-Type": "text/plain"}
-        delivery = WorkerDelivery(decode(ClaimedEvent, message.body))
+        deadline = self._compute_deadline(request.headers, received_at)
+        return await self._deliver(runtime, decode(ClaimedEvent, message.body), deadline)
+
+    async def _deliver(self, runtime: Runtime, event: ClaimedEvent, deadline: float) -> Response:
+        if deadline <= elapsed_seconds():
+            return report_outage(_LATE)
+        delivery = WorkerDelivery(event)
         with _stop_at(deadline, delivery):
             action = await self._run_handler(runtime, delivery)
         if action is None:
@@ -151,9 +176,18 @@ class Receiver:
         if not self._send_traces:
             action = actions.remove_trace(action)
         if isinstance(action, Ask | Turn):
-            failure = await self._api.settle(runtime, delivery, action)
-            return (b"", 202, {}) if failure is None else build_outcome_response(delivery, failure)
+            outage = await self._api.settle(runtime, delivery, action)
+            return (b"", 202, {}) if outage is None else build_outcome_response(delivery, outage)
         return build_outcome_response(delivery, action)
+
+    def _compute_deadline(self, headers: Mapping[str, str], received_at: float) -> float:
+        """Return when the server stops waiting for a verified request, in `elapsed_seconds`."""
+        headers = {name.lower(): value.strip() for name, value in headers.items()}
+        text = headers.get("restante-timeout", "")
+        timeout = int(text) if re.fullmatch(r"[0-9]{1,3}", text) else _DEFAULT_TIMEOUT_SECONDS
+        # The timestamp is rounded down to a second. A clock that is behind must not add time.
+        age = self._clock() - (int(headers["webhook-timestamp"]) + 1)
+        return min(elapsed_seconds() - age, received_at) + timeout
 
     async def _run_handler(self, runtime: Runtime, delivery: WorkerDelivery) -> Action | None:
         """Call the handler and return what to send to the server, or None if it has stopped."""
@@ -191,26 +225,17 @@ class Receiver:
 
     def _start_handler(self, delivery: WorkerDelivery) -> object:
         if not delivery.lease_remaining_ms:  # The request has waited too long for a thread.
-            delivery.stop(StopReason.TIMEOUT)
-        delivery.raise_if_stopped()
+            return Outage(_LATE)
         return self._handler(delivery)
-
-
-def _read_timeout(headers: Mapping[str, str]) -> int:
-    """Return the seconds for which the server waits for the response."""
-    for name, value in headers.items():
-        if name.lower() == "restante-timeout" and re.fullmatch(r"[0-9]{1,3}", value):
-            return int(value)
-    return _DEFAULT_TIMEOUT_SECONDS
 
 
 @contextmanager
 def _stop_at(deadline: float, delivery: WorkerDelivery) -> Iterator[None]:
     """Stop the delivery if the block runs until `deadline`. The server renews its lease until then."""
-    message = "The handler reached the callback's timeout event_id=%s. Increase timeout_seconds."
-    delivery.on_stop(lambda _: log.warning(message, delivery.event.event_id))
+    seconds = deadline - elapsed_seconds()
+    delivery.on_stop(lambda _: log.warning(_TIMED_OUT, delivery.event.event_id, seconds))
     delivery.extend(deadline)
-    timer = Timer(deadline - elapsed_seconds(), delivery.stop, [StopReason.TIMEOUT])
+    timer = Timer(seconds, delivery.stop, [StopReason.TIMEOUT])
     timer.daemon = True
     timer.start()
     try:

@@ -24,6 +24,13 @@ def refuse_request(status: int, reason: object) -> Response:
     return b"", status, {}
 
 
+def report_outage(reason: str) -> Response:
+    """Log why no handler can run, and return a response that uses no attempt of the event."""
+    log.warning("Reporting an outage reason=%s", reason)
+    headers = {"Content-Type": "application/json", OUTCOME_HEADER: "outage"}
+    return _json.dumps({"outage": {"reason": reason}}), _STATUSES[Outage], headers
+
+
 def build_outcome_response(delivery: WorkerDelivery, ending: Ending) -> Response:
     """Return the response that settles an event. Its body has the fields of a settle request."""
     settlement = Settlement(delivery.event.event_id, delivery.generation, ending, delivery.run)

@@ -48,6 +48,10 @@ class VerificationError(Exception):
     """The request is malformed, forged, too old or replayed. Respond with 401 and no body."""
 
 
+class TimestampError(VerificationError):
+    """The request is signed with the secret, but its time is too old or in the future."""
+
+
 @dataclass(frozen=True, slots=True)
 class Message:
     """A verified event or notification. `id` is the same for each retry of an event."""
@@ -137,6 +141,8 @@ class Verifier:
         if message.get("type") == "callback_challenge" and "webhook-id" not in headers:
             return self._answer_challenge(message.get("challenge"))
         signed = self._verify_hmac(headers, body)
+        if abs(self._clock() - int(headers["webhook-timestamp"])) > _MAX_AGE_SECONDS:
+            raise TimestampError("The webhook-timestamp header is too old or in the future.")
         if self._server_keys is not None:
             signed = _verify_signature(self._server_keys, method, url, headers, body, self._clock())
         self._reject_replay(signed)
@@ -157,8 +163,6 @@ class Verifier:
             raise VerificationError(
                 "The webhook-id or webhook-timestamp header is missing or malformed."
             )
-        if abs(self._clock() - int(timestamp)) > _MAX_AGE_SECONDS:
-            raise VerificationError("The webhook-timestamp header is too old or in the future.")
         signed = f"{message_id}.{timestamp}.".encode("utf-8", "surrogatepass") + body
         expected = [hmac.digest(key, signed, "sha256") for key in self._hmac_keys]
         for signature in headers.get("webhook-signature", "").split(" "):
@@ -201,7 +205,7 @@ def _verify_signature(
     if not isinstance(created, int) or not isinstance(expires, int):
         raise VerificationError("The signature has no created or expires parameter.")
     if not created - _CLOCK_SKEW_SECONDS <= now <= min(expires, created + _MAX_AGE_SECONDS):
-        raise VerificationError("The signature is too old or in the future.")
+        raise TimestampError("The signature is too old or in the future.")
     if headers.get("content-digest") != content_digest(body):
         raise VerificationError("The Content-Digest header does not match the body.")
     parts = urlsplit(url)

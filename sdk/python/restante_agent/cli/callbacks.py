@@ -9,7 +9,7 @@ import click
 
 from restante_agent._internal.logs import print_text
 from restante_agent.callbacks.verifier import CREATE_SECRET, SECRET_VARIABLE
-from restante_agent.cli.options import Connection, option_with_default, pass_connection
+from restante_agent.cli.options import Connection, pass_connection
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import parse_headers
@@ -46,7 +46,8 @@ def callback() -> None:
     "--project",
     "projects",
     multiple=True,
-    help="Project to cover. Can be repeated. Default: all in which the agent has the callback scope.",
+    help="Project to cover. Can be repeated. A new callback has all in which the agent has the"
+    " callback scope.",
 )
 @click.option(
     "--signing-secret-file",
@@ -57,11 +58,11 @@ def callback() -> None:
 @max_in_flight_option
 @timeout_option
 @headers_option
-@option_with_default(
+@click.option(
     "--mode",
     type=click.Choice(["deliver", "notify"]),
-    default="deliver",
-    help="Whether to post the events, or only a notification that events are available.",
+    help="Whether to post the events, or only a notification that events are available."
+    " A new callback has deliver.",
 )
 @pass_connection
 def register_callback(
@@ -74,14 +75,15 @@ def register_callback(
     """Register a callback. A tenant admin must then approve it.
 
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
-    Repeating the command keeps the callback's ID. Only a new mode or other projects need approval
-    again.
+    Repeating the command keeps the callback's ID, and the value of each option that you omit. Only
+    a new mode or other projects need approval again.
     """
     secret = _read_secret(signing_secret_file)
     headers = _read_headers(headers_file)
     created = connection.client.callbacks.create(endpoint, secret, headers=headers, **options)
     connection.print_result(
-        created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
+        created.raw,
+        f"Registered {created.callback_id} with the mode {created.mode}. Its status is {created.status}.",
     )
     action = {"pending_approval": "approve", "suspended": "resume"}.get(created.status)
     if action and not connection.as_json:

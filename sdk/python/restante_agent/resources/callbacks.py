@@ -40,7 +40,8 @@ class Callbacks(Resource[Mode]):
     ) -> Call[Callback]:
         """Register a callback. It receives events after a tenant admin has approved it.
 
-        Registering the same URL again updates its callback. Only a new mode or other projects need
+        Registering the same URL again updates its callback. An omitted argument then keeps its
+        value, so the defaults apply only to a new callback. Only a new mode or other projects need
         approval again.
 
         Args:
@@ -66,7 +67,7 @@ class Callbacks(Resource[Mode]):
             projects=slugs,
             max_in_flight=max_in_flight,
             timeout_seconds=timeout_seconds,
-            headers=dict(headers) if headers else None,
+            headers=None if headers is None else dict(headers),
         )
         request = build_create(self._path("callbacks"), body, idempotency_key)
         return Call(_with_callback_scope(request, *(slugs or ())), build_parser(Callback))

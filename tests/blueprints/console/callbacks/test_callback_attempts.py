@@ -144,8 +144,8 @@ def test_members_see_the_network_cause_but_not_the_address(webhook: CallbackSetu
         outside.receiver.failing = cause
         assert deliver_once(outside) >= 1
         path = webhook.open_latest_attempt(callback_id)
-        assert f"Not delivered: {label}" in webhook.admin.page.text
+        assert f"Failed: {label}" in webhook.admin.page.text
         assert "10.0.0.7" not in webhook.admin.answer.text
         member.get(path)
-        assert f"Not delivered: {label}" in member.page.text
+        assert f"Failed: {label}" in member.page.text
         assert "10.0.0.7" not in member.answer.text

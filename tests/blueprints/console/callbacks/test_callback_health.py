@@ -87,16 +87,40 @@ def test_handler_error_appears_by_name_and_is_no_failure_of_the_endpoint(
     webhook.outside.receiver.answering = deliveries_get(response)
     deliver_once(webhook.outside)
     line = read_health_line(webhook, callback_id)
-    assert (line.partition(":")[0], line.rpartition(" ")[2]) == ("Delivering", "<b>KeyError.")
+    assert (line.partition(":")[0], line.rpartition(" ")[2]) == ("Event failed", "<b>KeyError.")
     text = webhook.page(callback_id)
     assert "Handler error: <b>KeyError" in text
-    assert "100% of the last delivery" in text
+    assert "Success rate 0% of the last delivery" in text
     assert "HTTP 422" not in text
     assert "callback" not in read_alerts(webhook)
 
 
-def test_timeout_advises_a_lower_max_in_flight_until_it_is_changed(webhook: CallbackSetup) -> None:
-    def time_out(_body: Any) -> bytes:
+@pytest.mark.parametrize("status", [400, 409, 422, 500])
+def test_page_agrees_with_a_run_of_failed_attempts(webhook: CallbackSetup, status: int) -> None:
+    def deliver(count: int, answer: int) -> None:
+        webhook.respond_with(answer)
+        for _ in range(count):
+            webhook.publish(max_attempts=1)
+        assert deliver_once(webhook.outside) == count
+
+    callback_id = webhook.approve_new()
+    deliver(14, 204)
+    deliver(20, status)
+    assert f"last 20 deliveries returned HTTP {status}" in read_health_line(webhook, callback_id)
+    assert "41% of the last 34 deliveries" in webhook.page(callback_id)
+    step = webhook.admin.page.one("ol", id="steps").all("li")[-1]
+    assert (step.attributes["class"], step.one("b").text) == ("bad", "Failing events")
+    deliver(1, 204)
+    assert "20 of the last 35 deliveries failed" in read_health_line(webhook, callback_id)
+
+
+@pytest.mark.parametrize("passes_challenges", [False, True])
+def test_timeout_advises_a_lower_max_in_flight_until_it_is_changed(
+    webhook: CallbackSetup, *, passes_challenges: bool
+) -> None:
+    def time_out(body: Any) -> bytes:
+        if passes_challenges and "challenge" in body:
+            return right()(body)
         raise CallFailed(FailureCause.TIMEOUT, "all threads are busy")
 
     callback_id, advice = webhook.approve_new(), "lower max_in_flight"

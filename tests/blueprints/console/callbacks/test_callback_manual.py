@@ -137,7 +137,7 @@ def test_retry_now_leaves_a_running_lease_alone(webhook: CallbackSetup) -> None:
     deliver_once(webhook.outside)
     webhook.does(callback_id, "retry")
     run, ids = webhook.world.state.database.run, [webhook.row(callback_id).callback_id]
-    (lease,), _ = run(lambda s: lease_callbacks(s, ids, Capacity()))
+    (lease,) = run(lambda s: lease_callbacks(s, ids, Capacity())).leases
     before = webhook.row(callback_id)
     webhook.does(callback_id, "retry")
     assert webhook.row(callback_id) == before

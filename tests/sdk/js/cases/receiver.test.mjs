@@ -14,12 +14,14 @@ import { createFixture, networkFailure, ok, recordingLog, requestBodies } from "
 const EVENT = { event_id: "evt_1", project: "demo", type: "task", payload: {}, attempts: 1, claim_generation: 1 };
 const NOW = Math.floor(Date.now() / 1000);
 
-function sign(message = EVENT, timeout = 60) {
+function sign(message = EVENT, timeout = 600, timestamp = NOW) {
   const body = stringifyJson(message);
-  const mac = createHmac("sha256", "secret").update(`evt_1.${NOW}.${body}`).digest("base64");
-  const headers = { "webhook-id": "evt_1", "webhook-timestamp": NOW, "webhook-signature": `v1,${mac}` };
+  const mac = createHmac("sha256", "secret").update(`evt_1.${timestamp}.${body}`).digest("base64");
+  const headers = { "webhook-id": "evt_1", "webhook-timestamp": timestamp, "webhook-signature": `v1,${mac}` };
   return { method: "POST", headers: { ...headers, "restante-timeout": timeout }, body };
 }
+
+const signWithAge = (seconds, timeout = 60) => sign(EVENT, timeout, Math.floor(Date.now() / 1000) - seconds);
 
 async function post(receiver, request = sign()) {
   const response = await receiver.fetch(new Request("http://localhost:8001/hook", request));
@@ -77,7 +79,28 @@ test("the handler is stopped at the timeout", async () => {
     await once(delivery.signal, "abort");
     assert.deepEqual([delivery.stopped, delivery.stopReason], [true, "timeout"]);
   });
-  assert.equal((await post(receiver, sign(EVENT, 0))).status, 504);
+  assert.equal((await post(receiver, signWithAge(0, 3))).status, 504);
+});
+
+test("the deadline counts from the signed timestamp", async () => {
+  const receiver = createReceiver((delivery) => delivery.leaseRemainingMs / 1000);
+  for (const [age, secondsLeft] of [
+    [0, 60],
+    [-20, 60],
+    [41, 20],
+  ]) {
+    const { result } = (await post(receiver, signWithAge(age))).body;
+    assert.ok(secondsLeft - 15 < result && result <= secondsLeft, `${result} seconds are left`);
+  }
+});
+
+test("a late request is an outage that names both causes", async () => {
+  for (const age of [62, 3600, -3600]) {
+    const { status, headers, body } = await post(createReceiver(assert.fail), signWithAge(age));
+    assert.deepEqual([status, headers.get("restante-outcome")], [503, "outage"]);
+    assert.match(body.outage.reason, /too few threads.*clock/);
+    assert.equal((await post(createReceiver(assert.fail, { secrets: ["other"] }), signWithAge(age))).status, 401);
+  }
 });
 
 test("a refusal is explained only in the log, and a retry in the same second is handled", async () => {
@@ -103,11 +126,11 @@ test("a notification never reaches the handler, but an event of its type does", 
   assert.equal((await post(receiver, sign({ ...EVENT, type: "inbox_updated" }))).body.result, "handled");
 });
 
-test("an Ask or a Turn fails without credentials, and is an outage without the API", async () => {
+test("an Ask or a Turn is an outage without credentials or without the API", async () => {
   const { client, inbox } = createFixture();
   inbox.before = networkFailure;
   for (const handler of [() => new Ask("approvals", {}), () => new Turn()]) {
-    assert.match((await deliver(handler)).body.error.message, /Set RESTANTE_URL/);
+    assert.match((await deliver(handler)).body.outage.reason, /Set RESTANTE_URL/);
     assert.match((await deliver(handler, { client })).body.outage.reason, /could not send/);
   }
 });

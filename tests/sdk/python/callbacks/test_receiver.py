@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import runpy
 import time
 from collections.abc import Callable
@@ -37,6 +38,7 @@ from tests.sdk.python.callbacks.requests import (
     NEW,
     NOW,
     ORIGIN,
+    SECONDS,
     TARGET,
     URL,
     Post,
@@ -152,12 +154,25 @@ def test_handler_is_stopped_at_the_timeout(post: Post, *, is_async: bool) -> Non
         assert delivery.wait_stopped(30)
         return None
 
-    assert post(make_receiver(handle), *sign(timeout=1)).status_code == 504
-    assert all(delivery.stop_reason == "timeout" for delivery in seen)
+    assert post(make_receiver(handle), *sign(timeout=3)).status_code == 504
+    assert [delivery.stop_reason for delivery in seen] == ["timeout"]
 
 
-def test_handler_does_not_start_after_the_timeout(post: Post) -> None:
-    assert post(make_receiver(raising(KeyError())), *sign(timeout=0)).status_code == 504
+@pytest.mark.parametrize(("age", "seconds_left"), [(0.9, 60), (-20, 60), (41, 20)])
+def test_deadline_counts_from_the_signed_timestamp(
+    post: Post, age: float, seconds_left: int
+) -> None:
+    response = deliver(lambda d: d.lease_remaining_ms, post, _clock=lambda: SECONDS + age)
+    assert seconds_left - 15 < response.json()["result"] / 1000 <= seconds_left
+
+
+@pytest.mark.parametrize("age", [61, 3_600, -60, -3_600])
+def test_late_request_is_an_outage_that_names_both_causes(post: Post, age: int) -> None:
+    response = deliver(raising(KeyError()), post, _clock=lambda: SECONDS + age)
+    assert (response.status_code, response.headers["Restante-Outcome"]) == (503, "outage")
+    assert re.search("too few threads.*clock", response.json()["outage"]["reason"])
+    forged = deliver(raising(KeyError()), post, secrets=["other"], _clock=lambda: SECONDS + age)
+    assert (forged.status_code, forged.content) == (401, b"")
 
 
 @pytest.mark.anyio
@@ -247,14 +262,14 @@ def test_origin_replaces_the_host_of_a_proxy() -> None:
 
 
 @pytest.mark.parametrize("action", [Ask("approvals", {}), Turn()])
-def test_missing_credentials_fail_the_attempt_with_the_remedy(
+def test_missing_credentials_are_an_outage_with_the_remedy(
     post: Post, action: object, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.delenv("RESTANTE_CLIENT_SECRET", raising=False)
     monkeypatch.setenv("RESTANTE_STATE_DIR", str(tmp_path))
     response = deliver(lambda _: action, post)
-    assert response.status_code == 422
-    assert "Set RESTANTE_URL" in response.json()["error"]["message"]
+    assert response.status_code == 503
+    assert "Set RESTANTE_URL" in response.json()["outage"]["reason"]
 
 
 def test_unavailable_api_is_an_outage(post: Post, client: Client, inbox: FakeInbox) -> None:

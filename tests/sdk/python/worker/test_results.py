@@ -297,7 +297,7 @@ def test_receiver_tells_wrong_credentials_from_an_ended_lease(
         publish_to_self(client)
         (event,) = client.claim().events
         refused = deliver(lambda _: action, event=event.raw, client=other)
-        assert refused.json()["error"]["code"] == "credentials_required"
+        assert "needs the credentials" in refused.json()["outage"]["reason"]
         client.release(event.event_id, event.claim_generation)
         assert deliver(lambda _: action, event=event.raw, client=client).status_code == 202
 
