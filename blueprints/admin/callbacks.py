@@ -136,9 +136,8 @@ def approve_callback(
 @_decision_endpoint(
     "/callbacks/<callback_id>/resume",
     "Resume a callback",
-    "Reactivates a suspended callback, starting with one delivery at a time. The server first "
-    "sends a new challenge, unless the callback passed one in the last hour. That challenge "
-    "counts toward the limit of 10 per host per hour.",
+    "Reactivates a suspended callback. The server first checks its URL and sends a new challenge. "
+    "If the challenge fails, the callback becomes active, but gets no deliveries until it passes one.",
     CallbackRefused,
     ChallengeFailed,
     status="active",

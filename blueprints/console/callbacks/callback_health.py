@@ -80,7 +80,7 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
         "event again without using an attempt, so the work may run twice.",
     ),
     NetworkCause.PROTOCOL: CauseText(
-        "Invalid response",
+        "Lost or invalid response",
         "got no valid HTTP response",
         "The endpoint closed the connection or sent a malformed response. Check its log.",
     ),
@@ -148,8 +148,7 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
         case Condition.SUSPENDED | Condition.REJECTED:
             text = full_stop(callback.status_reason or "no reason was recorded")
         case Condition.HEALTHY:
-            delivered_at = health.recent[0].at if health.recent else callback.delivered_at
-            text = f"last delivery succeeded {age(now - (delivered_at or now))} ago."
+            text = f"last delivery succeeded {age(now - (health.delivered_at or now))} ago."
             if failed := len(health.recent) - health.successes:
                 text += f" {failed} of the last {len(health.recent)} deliveries failed."
         case _:
@@ -248,6 +247,11 @@ def explain_result(attempt: DeliveryAttempt) -> str:
         )
     if attempt.is_test and attempt.outcome is DeliveryOutcome.GONE:
         return "The same response to a real delivery would suspend the callback."
+    if attempt.timed_out:
+        return (
+            "A proxy or the receiver stopped waiting for the handler. Check that the proxy's timeout "
+            "is as long as the callback's, and that the receiver's clock is correct."
+        )
     if 300 <= attempt.status < 400:
         return "Restante does not follow redirects. The agent must register the final URL."
     if attempt.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):

@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import random
 from datetime import datetime, timedelta
+from http import HTTPStatus
 
 from restante.callbacks.challenge import save_challenge
 from restante.callbacks.delivery.reply import MAX_DELAY_SECONDS
 from restante.callbacks.delivery.requests import Ending, Request
-from restante.callbacks.delivery.rules import Effect
+from restante.callbacks.delivery.rules import USES_ATTEMPT, Effect
 from restante.models.callbacks import Callback, CallbackMode, Circuit
 
 WAITS_SECONDS = (1, 2, 6, 20, 30)
@@ -71,14 +72,20 @@ def compute_event_delay(earlier_outages: int, retry_after_seconds: float) -> flo
 def _apply_effect(hook: Callback, ending: Ending, now: datetime) -> None:
     hook.last_duration_ms = round(ending.reply.seconds * 1000)
     # If the request carried an event, only a 429 makes the other events wait for Retry-After.
-    applies_to_all = hook.mode is CallbackMode.NOTIFY or ending.reply.status == 429
+    applies_to_all = (
+        hook.mode is CallbackMode.NOTIFY or ending.reply.status == HTTPStatus.TOO_MANY_REQUESTS
+    )
     requested = ending.reply.retry_after_seconds if applies_to_all else 0
+    is_waiting = hook.is_paused or compute_wait(hook, now) > 0
     match ending.decision.effect:
         case Effect.PAUSE:
+            # Such an event has its own backoff, so the other events need not wait longer each time.
+            if ending.decision.outcome is USES_ATTEMPT and not is_waiting:
+                hook.failures = 0
             pause(hook, now, requested)
         case Effect.SLOW_DOWN:
             _wait(hook, now, requested)
-        case Effect.GO_ON if hook.is_paused or compute_wait(hook, now):
+        case Effect.GO_ON if is_waiting:
             hook.failures = 1  # The request started before this wait, so it cannot end it.
         case Effect.GO_ON:
             hook.clear_failures()
@@ -102,9 +109,11 @@ def _adjust_limit(hook: Callback, ending: Ending, now: datetime) -> None:
         hook.timed_out_at = now
     caution = timedelta(seconds=CAUTION_TIMEOUTS * hook.timeout_seconds)
     is_cautious = hook.timed_out_at is not None and now < hook.timed_out_at + caution
+    # A proxy reports a lost connection as 502.
+    is_lost = reply.is_unanswered or reply.status == HTTPStatus.BAD_GATEWAY
     if pauses:
         limit = 1
-    elif reply.is_unanswered or ending.decision.effect is not Effect.GO_ON:
+    elif is_lost or ending.decision.effect is not Effect.GO_ON:
         limit = max(1, limit * LIMIT_FACTOR)
     elif not is_cautious or reply.seconds < hook.timeout_seconds / 2:
         limit += LIMIT_STEP

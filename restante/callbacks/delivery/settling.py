@@ -114,6 +114,7 @@ def _is_outage(ending: Ending) -> bool:
 def _build_settlement(session: Session, request: Request) -> Settlement:
     event, ending = not_null(request.event), request.ending
     claim = event.event_id, event.generation
+    # A failure that has caused a challenge uses no attempt only if it is the free one.
     is_excused = ending is not None and _is_outage(ending) and request.challenge is not None
     note = FREE_FAILURE_NOTE if is_excused else None
     if ending and event.has_ordering_key and ending.busy_seconds > TRANSIT_SECONDS:

@@ -26,6 +26,7 @@ from restante.models.callbacks import (
     Callback,
     CallbackAttempt,
     CallbackStatus,
+    Circuit,
     DeliveryOutcome,
     NetworkCause,
 )
@@ -56,7 +57,7 @@ class Condition(StrEnum):
     HEALTHY = "healthy"
 
 
-_WAITING = (Condition.FAILING, Condition.EVENT_FAILED)
+_WAITING = (Condition.FAILING, Condition.EVENT_FAILED, Condition.RESUMED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,12 @@ class Health:
     failures: Sequence[DeliveryAttempt]
     next_retry_at: datetime | None
     challenge_cause: NetworkCause | None
+
+    @property
+    def delivered_at(self) -> datetime | None:
+        """Return when a delivery last succeeded, also if the callback was suspended during it."""
+        times = (attempt.at for attempt in self.recent if attempt.succeeded)
+        return next(times, self.callback.delivered_at)
 
     @property
     def successes(self) -> int:
@@ -219,7 +226,8 @@ def _classify(
 
 def _classify_active(hook: Callback, latest: DeliveryAttempt | None, now: datetime) -> Condition:
     used_attempt = latest is not None and latest.outcome is DeliveryOutcome.USES_ATTEMPT
-    if hook.is_paused or (hook.failures and not used_attempt):
+    has_recovered = hook.circuit is Circuit.HALF_OPEN and (latest is None or latest.succeeded)
+    if hook.is_paused or (hook.failures and not used_attempt and not has_recovered):
         return Condition.FAILING
     if latest is not None and not latest.succeeded:
         return Condition.EVENT_FAILED if used_attempt else Condition.RESUMED

@@ -186,13 +186,13 @@ def apply_decision(
     now = database_now(session)
     if becomes_active:
         _check_no_overlap(session, hook)
-        hook.due_at = hook.challenge_due_at = now
+        hook.due_at = now
+        hook.challenge_due_at = (hook.challenged_at or now) + RECHALLENGE_INTERVAL
         hook.reset_health()
         if hook.challenge_reason is not None:
             pacing.pause(hook, now)
     if transition is CallbackTransition.APPROVE:
         hook.approved_at = now
-        hook.challenge_due_at = (hook.challenged_at or now) + RECHALLENGE_INTERVAL
     hook.lease_generation += 1
     if transition is CallbackTransition.SUSPEND:
         suspend(session, hook, reason, now)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from typing import TypeVar
@@ -258,13 +258,19 @@ class Challenger:
     def activate(
         self, admin: AdminCaller, public_id: str, transition: CallbackTransition, *, reason: str
     ) -> Callback:
-        """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`."""
+        """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`.
+
+        A suspended callback is challenged first. If that fails, it becomes active but paused.
+        """
         approval.check_reason(reason)
         hook, needs_change = self.database.run(
             lambda s: approval.check_decision(s, admin, public_id, transition)
         )
         if needs_change:
             self.check_url(hook.tenant_id, hook.url)
+        if needs_change and transition is CallbackTransition.RESUME:
+            with suppress(ChallengeFailed):
+                self.rechallenge_as_admin(admin, public_id)
         return self.database.run(
             lambda s: approval.apply_decision(
                 s, admin, public_id, transition, reason=reason, url=hook.url

@@ -58,7 +58,11 @@ def test_approve_suspend_resume_and_reject_change_the_status(
     assert callback_agent.get(f"A/callbacks/{callback_id}").json["status_reason"] == "agreed"
     done = [(action, reason) for action, target, reason in audited(world, by=admin)]
     assert done == [
-        (f"callback.{step}", "agreed") for step in ("approve", "suspend", "resume", "reject")
+        ("callback.approve", "agreed"),
+        ("callback.suspend", "agreed"),
+        ("callback.challenge", ""),
+        ("callback.resume", "agreed"),
+        ("callback.reject", "agreed"),
     ]
     for step in ("approve", "suspend", "resume"):
         refused = decided(admin, callback_id, step)

@@ -356,6 +356,47 @@ def test_events_beside_a_crash_complete_although_they_have_the_same_retry_delay(
     assert (statuses.pop(bad_number), set(statuses)) == ("quarantined", {"completed"})
 
 
+def test_events_that_crash_the_endpoint_do_not_make_its_pauses_grow(endpoint: Endpoint) -> None:
+    back_at = 0.0
+
+    def handle(number: int) -> Answer:
+        nonlocal back_at
+        if number >= 3:
+            return 204
+        back_at = endpoint.now + 2
+        return 502
+
+    endpoint.handle = handle
+    endpoint.gateway = lambda: 502 if endpoint.now < back_at else None
+    endpoint.publish(11)
+    endpoint.run(30)
+    assert endpoint.list_states()[3:] == [COMPLETED] * 8
+
+
+@pytest.mark.parametrize("answer", [502, FailureCause.PROTOCOL])
+@pytest.mark.parametrize("others", [1, 8])
+def test_events_beside_a_killed_worker_complete_although_challenges_pass(
+    endpoint: Endpoint, answer: Answer, others: int
+) -> None:
+    crashes = 0
+
+    def handle(number: int) -> Answer:
+        nonlocal crashes
+        earlier, end = crashes, endpoint.now + (8 if number else 1.5)
+        while endpoint.now < end and crashes == earlier:
+            endpoint.work(0.25)
+        if number == 0:
+            crashes += 1
+        return 204 if crashes == earlier else answer
+
+    endpoint.handle = handle
+    endpoint.publish(1 + others, backoff=(1, 1))
+    endpoint.run(10 * MINUTE)
+    assert [status for status, _ in endpoint.list_states()] == ["quarantined"] + [
+        "completed"
+    ] * others
+
+
 @pytest.mark.all_databases
 def test_other_outages_do_not_use_up_the_free_failure(endpoint: Endpoint) -> None:
     endpoint.publish(max_attempts=1)

@@ -7,6 +7,8 @@ from typing import Any
 import orjson
 import pytest
 
+from restante.accounts.admin import AdminCaller
+from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import signed_request
 from restante.callbacks.delivery.capacity import Capacity
@@ -14,6 +16,7 @@ from restante.callbacks.delivery.exchange import Exchange
 from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.callbacks.registration.rechallenge import challenge_due
 from restante.errors import Overloaded
+from restante.models.members import Role
 from tests.blueprints.support.callbacks import right
 from tests.restante.callbacks.fakes import VERBS, Hooks, answer_with
 from tests.support.databases.per_worker import TestDatabase
@@ -75,16 +78,18 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: A
     assert hooks.now(callback).is_paused
 
 
-def test_every_resume_is_followed_by_a_challenge(hooks: Hooks, inbox: AgentInbox) -> None:
+def test_every_resume_sends_one_challenge(hooks: Hooks, inbox: AgentInbox) -> None:
     callback = hooks.active(inbox)
     hooks.receiver.answering = right()
 
-    def resume() -> int:
+    admin = AdminCaller(callback.tenant_id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    for count in range(1, 13):
         hooks.decide(callback, CallbackTransition.SUSPEND)
-        hooks.decide(callback, CallbackTransition.RESUME)
-        return challenge_due(hooks.challenger, limit=5)
-
-    assert [resume() for _ in range(12)] == [1] * 12
+        resumed = hooks.challenger.activate(
+            admin, callback.public_id, CallbackTransition.RESUME, reason="agreed"
+        )
+        assert (resumed.is_paused, len(hooks.receiver.requests)) == (False, count)
+    assert challenge_due(hooks.challenger, limit=5) == 0
 
 
 def test_unexpected_call_error_counts_only_against_the_callback(

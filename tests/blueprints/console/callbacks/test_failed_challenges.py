@@ -79,8 +79,10 @@ def test_callback_without_events_stops_failing_when_a_challenge_passes(
     assert "Ready:" in webhook.page(callback_id)
 
 
-@pytest.mark.parametrize("steps", [("challenge", "suspend"), ("suspend", "challenge")])
-def test_resuming_does_not_end_the_pause(webhook: CallbackSetup, steps: tuple[str, str]) -> None:
+@pytest.mark.parametrize("steps", [("challenge", "suspend"), ("suspend",)])
+def test_resumed_callback_gets_no_event_before_a_challenge_passes(
+    webhook: CallbackSetup, steps: tuple[str, ...]
+) -> None:
     callback_id = webhook.approve_new()
     webhook.publish()
     webhook.fail_all_with(200)
@@ -101,3 +103,28 @@ def test_registration_with_a_wrong_secret_pauses_a_healthy_endpoint_only_briefly
     webhook.publish()
     webhook.world.pass_time(2)
     assert deliver_once(webhook.outside) == 1
+
+
+def test_retry_now_stays_while_an_event_waits_after_the_pause(webhook: CallbackSetup) -> None:
+    callback_id = webhook.approve_new()
+    webhook.publish()
+    webhook.respond_with(502)
+    deliver_once(webhook.outside)
+    webhook.respond_with(204)
+    webhook.does(callback_id, "challenge")
+    assert "Retry now" in webhook.page(callback_id)
+    webhook.does(callback_id, "retry")
+    assert deliver_once(webhook.outside) == 1
+
+
+def test_page_names_no_failed_delivery_during_the_first_request_after_a_pause(
+    webhook: CallbackSetup,
+) -> None:
+    callback_id, pages = webhook.approve_new(), []
+    webhook.publish()
+    webhook.fail_all_with(200)
+    webhook.does(callback_id, "challenge")
+    webhook.respond_with(204)
+    webhook.outside.receiver.dialled = lambda: pages.append(webhook.page(callback_id))
+    assert deliver_later(webhook) == 1
+    assert "Ready:" in pages[-1]
