@@ -17,16 +17,16 @@ from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.reporting.alerts import (
+from restante.reporting.alerts.alerts import (
     MAX_INBOXES,
     MAX_PRODUCERS,
     Alerts,
     load_alerts,
 )
-from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
-from restante.reporting.attention import build_alerts, limit_alerts
+from restante.reporting.alerts.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
+from restante.reporting.alerts.attention import build_alerts, limit_alerts
 from restante.reporting.checklist import load_checklist
-from restante.reporting.inboxes import INBOX_COUNT_CAP
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP
 from restante.reporting.stats.depths import EMPTY, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE

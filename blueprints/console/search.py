@@ -19,12 +19,12 @@ from restante.ids import Prefix
 from restante.inbox.reading.event_filter import EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, search_errors
-from restante.reporting.event_conditions import EventKey
-from restante.reporting.event_labels import load_labels
-from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
-from restante.reporting.id_search import Location, complete_event_id, locate
-from restante.reporting.name_search import search_by_name
-from restante.reporting.search_terms import EventValues, load_event_values
+from restante.reporting.events.event_conditions import EventKey
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.search.event_search import SCAN_LIMIT, decode_position, encode_position
+from restante.reporting.search.id_search import Location, complete_event_id, locate
+from restante.reporting.search.name_search import search_by_name
+from restante.reporting.search.search_terms import EventValues, load_event_values
 from restante_server.extensions import app_state, htmx
 
 blueprint = Blueprint("search", __name__)

@@ -13,7 +13,7 @@ from blueprints.api_common.fields import JSON_INT, MAX_INT64, PrintableText, Req
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from restante.models.outboxes import MAX_NAME_LENGTH
-from restante.reporting.outboxes import save_report
+from restante.reporting.alerts.outboxes import save_report
 
 router = Router(coordination, tag="Publishing")
 

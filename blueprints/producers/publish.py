@@ -49,7 +49,7 @@ from restante.inbox.state.cancel import cancel
 from restante.lifecycle import CANCEL_REQUESTED
 from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.reporting.waits import WaitReason, get_receipt_with_reason
+from restante.reporting.inboxes.waits import WaitReason, get_receipt_with_reason
 from restante.storage.clock import database_now
 from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state

@@ -12,10 +12,10 @@ from restante.accounts.names import display_names
 from restante.audit.entries import SERVER
 from restante.models.members import Member
 from restante.questions import listing
-from restante.reporting.alerts import load_alerts
-from restante.reporting.attention import list_problems
+from restante.reporting.alerts.alerts import load_alerts
+from restante.reporting.alerts.attention import list_problems
+from restante.reporting.alerts.urgency import Urgency
 from restante.reporting.stats.snapshot import DepthSnapshot
-from restante.reporting.urgency import Urgency
 
 OPEN, EXPIRING = "Open questions", "Questions that expire soon"
 MAX_QUESTIONS = 500

@@ -634,7 +634,7 @@ class EventFailure(Model):
     superseded_by: Mapped[bytes | None] = mapped_column(Id)
     """The event that took over the work. A superseded event cannot be redriven."""
     trace: Mapped[str | None] = mapped_column(Text)
-    """The stack trace. The sender must never see it, so only `reporting.event_detail` reads it."""
+    """The stack trace. The sender must never see it, so only `reporting.events.event_detail` reads it."""
 
     __table_args__ = (
         # Each index lists the quarantine in order of arrival: unfiltered, by cause, inbox, project or

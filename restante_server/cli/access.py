@@ -18,7 +18,7 @@ from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.scopes import Scope
-from restante.reporting.grant_effects import describe_effects
+from restante.reporting.inboxes.grant_effects import describe_effects
 from restante_server.cli import base
 from restante_server.cli.accounts import format_credentials
 from restante_server.cli.output import print_result

@@ -27,8 +27,8 @@ from restante.lifecycle import Status
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.models.members import Role
 from restante.quarantine.listing import list_quarantined
-from restante.reporting.event_detail import VisibleContent, inspect_event, read_content
-from restante.reporting.event_labels import load_labels
+from restante.reporting.events.event_detail import VisibleContent, inspect_event, read_content
+from restante.reporting.events.event_labels import load_labels
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from restante_server.cli import base, output

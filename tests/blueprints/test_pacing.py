@@ -21,7 +21,8 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.reading import presence
 from restante.models.inbox import Inbox
 from restante.quarantine.selection import select_by_ids
-from restante.reporting import alerts, inboxes
+from restante.reporting.alerts import alerts
+from restante.reporting.inboxes import overviews
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage.group_commit import MAX_GROUP_SIZE
 from tests.blueprints.console.support.browser import signed_in
@@ -170,7 +171,7 @@ def test_export_of_agents_is_split(
     world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listing, "AGENTS_PER_TRANSACTION", 2)
-    monkeypatch.setattr(inboxes, "load_overviews", load := Mock(wraps=inboxes.load_overviews))
+    monkeypatch.setattr(overviews, "load_overviews", load := Mock(wraps=overviews.load_overviews))
     ids = [world.agent("acme", name, verbs("main")).id for name in "ab"]
     browser = signed_in(world)
     _, *lines = browser.post("/inboxes/export", {"csrf": browser.token()}).text.splitlines()

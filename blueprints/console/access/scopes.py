@@ -25,7 +25,7 @@ from restante.models.accounts import Client, PrincipalKind
 from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes
-from restante.reporting.grant_effects import describe_effects
+from restante.reporting.inboxes.grant_effects import describe_effects
 
 blueprint = Blueprint("scopes", __name__)
 

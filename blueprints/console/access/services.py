@@ -23,7 +23,7 @@ from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scopes
-from restante.reporting.outboxes import dismiss_report, list_reports
+from restante.reporting.alerts.outboxes import dismiss_report, list_reports
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("services", __name__)

@@ -12,7 +12,7 @@ from restante.callbacks.delivery.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_
 from restante.callbacks.monitoring.attempts import may_diagnose
 from restante.callbacks.monitoring.diagnostics import AttemptDetail, read_attempt
 from restante.permissions.roles import Permission
-from restante.reporting.event_labels import load_labels
+from restante.reporting.events.event_labels import load_labels
 
 blueprint = Blueprint("callback_attempts", __name__)
 

@@ -37,8 +37,8 @@ from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status as EventStatus
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.permissions.roles import Permission
-from restante.reporting.event_labels import load_labels
-from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, read_inbox
 from restante.storage.clock import database_now
 from restante_server.extensions import app_state, htmx, run_transaction
 

@@ -17,7 +17,7 @@ from blueprints.console.common.filters import format_seconds
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.user import current_user
 from restante.accounts.projects import load_projects
-from restante.reporting.inboxes import InboxOverview
+from restante.reporting.inboxes.overviews import InboxOverview
 from restante.reporting.stats import series as time_series
 from restante.reporting.stats.counters import ActivityCounts
 

@@ -17,7 +17,7 @@ from restante.inbox.reading.presence import get_presence
 from restante.lifecycle import Status
 from restante.models.coordination import AssignmentState
 from restante.permissions.roles import Permission
-from restante.reporting.inboxes import read_inbox
+from restante.reporting.inboxes.overviews import read_inbox
 
 blueprint = Blueprint("assignments", __name__)
 

@@ -30,9 +30,14 @@ from restante.models.accounts import AgentProtocol, ClientStatus, PrincipalKind
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
-from restante.reporting.event_labels import load_labels
-from restante.reporting.inbox_events import list_events
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.inboxes.inbox_events import list_events
+from restante.reporting.inboxes.overviews import (
+    INBOX_COUNT_CAP,
+    InboxOverview,
+    list_streams,
+    read_inbox,
+)
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)

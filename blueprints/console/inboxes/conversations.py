@@ -18,14 +18,14 @@ from blueprints.console.common.sealed import seal, unseal
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
-from restante.reporting.conversations import (
+from restante.reporting.events.conversations import (
     ACCESS_MINUTES,
     COUNT_CAP,
     Message,
     open_conversation,
     read_conversation,
 )
-from restante.reporting.event_labels import load_labels
+from restante.reporting.events.event_labels import load_labels
 from restante.storage.clock import database_now
 
 blueprint = Blueprint("conversations", __name__)

@@ -16,8 +16,8 @@ from restante.erasure import agents, events
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.permissions.roles import Permission
-from restante.reporting.event_detail import inspect_event
-from restante.reporting.event_labels import load_labels
+from restante.reporting.events.event_detail import inspect_event
+from restante.reporting.events.event_labels import load_labels
 
 blueprint = Blueprint("erasure", __name__)
 

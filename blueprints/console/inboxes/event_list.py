@@ -25,14 +25,14 @@ from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.reading.event_filter import LIST_FILTERS
 from restante.permissions.roles import Permission
-from restante.reporting.event_counts import count_events
-from restante.reporting.event_detail import inspect_event, read_content
-from restante.reporting.event_labels import load_labels
-from restante.reporting.event_search import SCAN_LIMIT, EventPage, list_tenant_events
-from restante.reporting.name_search import list_agent_names
-from restante.reporting.payload_query import PayloadQuery, decode_escapes
-from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
-from restante.reporting.search_terms import list_recent_terms
+from restante.reporting.events.event_detail import inspect_event, read_content
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.search.event_counts import count_events
+from restante.reporting.search.event_search import SCAN_LIMIT, EventPage, list_tenant_events
+from restante.reporting.search.name_search import list_agent_names
+from restante.reporting.search.payload_query import PayloadQuery, decode_escapes
+from restante.reporting.search.payload_search import PayloadResults, read_payloads, search_payloads
+from restante.reporting.search.search_terms import list_recent_terms
 from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("event_list", __name__)

@@ -32,14 +32,14 @@ from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import find_answer
 from restante.questions.listing import audit_reads
-from restante.reporting import event_detail
-from restante.reporting.conversations import load_thread
-from restante.reporting.event_labels import load_labels
-from restante.reporting.event_questions import list_questions
-from restante.reporting.inbox_changes import list_inbox_changes
-from restante.reporting.inboxes import read_inbox
-from restante.reporting.wait_details import load_details
-from restante.reporting.waits import find_wait
+from restante.reporting.events import event_detail
+from restante.reporting.events.conversations import load_thread
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.events.event_questions import list_questions
+from restante.reporting.inboxes.inbox_changes import list_inbox_changes
+from restante.reporting.inboxes.overviews import read_inbox
+from restante.reporting.inboxes.wait_details import load_details
+from restante.reporting.inboxes.waits import find_wait
 from restante.storage.clock import database_now
 
 blueprint = Blueprint("events", __name__)

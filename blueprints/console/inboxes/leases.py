@@ -22,8 +22,8 @@ from restante.inbox.state.deliver_now import deliver_now, retry_failed
 from restante.lifecycle import Status
 from restante.models.accounts import Client
 from restante.permissions.roles import Permission
-from restante.reporting.event_labels import load_labels
-from restante.reporting.inbox_events import list_events, list_leases
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.inboxes.inbox_events import list_events, list_leases
 from restante_server.extensions import run_transaction
 
 blueprint = Blueprint("leases", __name__)

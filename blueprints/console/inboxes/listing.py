@@ -26,12 +26,12 @@ from restante.lifecycle import Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
-from restante.reporting import inbox_events, inboxes
-from restante.reporting.event_labels import load_labels
-from restante.reporting.inbox_problems import load_problems
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
-from restante.reporting.wait_details import load_details
-from restante.reporting.waits import list_waits
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.inboxes import inbox_events, overviews
+from restante.reporting.inboxes.inbox_problems import load_problems
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
+from restante.reporting.inboxes.wait_details import load_details
+from restante.reporting.inboxes.waits import list_waits
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
 from restante_server.extensions import run_transaction
@@ -43,15 +43,15 @@ EVENTS_PER_PAGE = 25
 AGENT = PrincipalKind.AGENT
 ORDERS = ("newest", "oldest")
 STATE_LABELS = {
-    inboxes.InboxCategory.ACTIVE: "Active",
-    inboxes.InboxCategory.AWAY: "Offline",
-    inboxes.InboxCategory.AWAY_WITH_MAIL: "Offline with pending events",
-    inboxes.InboxCategory.PAUSED: "Paused",
-    inboxes.InboxCategory.FULL: f"At least {inboxes.NEARLY_FULL:.0%} full",
-    inboxes.InboxCategory.DISABLED: "Disabled",
-    inboxes.InboxCategory.REMOVED: "Removed",
+    overviews.InboxCategory.ACTIVE: "Active",
+    overviews.InboxCategory.AWAY: "Offline",
+    overviews.InboxCategory.AWAY_WITH_MAIL: "Offline with pending events",
+    overviews.InboxCategory.PAUSED: "Paused",
+    overviews.InboxCategory.FULL: f"At least {overviews.NEARLY_FULL:.0%} full",
+    overviews.InboxCategory.DISABLED: "Disabled",
+    overviews.InboxCategory.REMOVED: "Removed",
 }
-DEFAULT_SORT = inboxes.InboxSort.PENDING
+DEFAULT_SORT = overviews.InboxSort.PENDING
 """The fullest inboxes come first by default."""
 MAX_EXPORTED_AGENTS = 10_000
 AGENTS_PER_TRANSACTION = 200
@@ -68,7 +68,7 @@ EXPORT_COLUMNS = (
 def index(session: Session) -> str:
     """List one page of inboxes, filtered and sorted by the query string."""
     query = parse_inbox_query(request.args)
-    page: Page[inboxes.InboxOverview] = Page([])
+    page: Page[overviews.InboxOverview] = Page([])
     if not query.errors:
         page = query.load_page(session, **forms.paging(INBOXES_PER_PAGE))
     return render_template(
@@ -81,8 +81,8 @@ def index(session: Session) -> str:
         page=request.args.get("page"),
         state_labels=STATE_LABELS,
         slugs=load_slugs(session),
-        projects=inboxes.load_granted_projects(session, page.items),
-        count_cap=inboxes.INBOX_COUNT_CAP,
+        projects=overviews.load_granted_projects(session, page.items),
+        count_cap=overviews.INBOX_COUNT_CAP,
     )
 
 
@@ -91,7 +91,7 @@ def index(session: Session) -> str:
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state."""
     admin, state = current_user.admin, forms.read_state_filter(Status, "status")
-    inbox = inboxes.read_inbox(session, admin, agent_id)
+    inbox = overviews.read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"
     order = request.args["order"] if request.args.get("order") in ORDERS else default_order
@@ -166,19 +166,19 @@ class Column(NamedTuple):
     """A table column. `sort` is None if it is not sortable, and `descending` is its first order."""
 
     title: str
-    sort: inboxes.InboxSort | None = None
+    sort: overviews.InboxSort | None = None
     descending: bool = False
     is_number: bool = True
 
 
 COLUMNS = (
-    Column("Agent", inboxes.InboxSort.NAME, is_number=False),
-    Column("Status", inboxes.InboxSort.SEEN, is_number=False),
+    Column("Agent", overviews.InboxSort.NAME, is_number=False),
+    Column("Status", overviews.InboxSort.SEEN, is_number=False),
     Column("Waiting for", is_number=False),
-    Column("Pending", inboxes.InboxSort.PENDING, descending=True),
-    Column("Oldest pending", inboxes.InboxSort.OLDEST, descending=True),
-    Column("In progress", inboxes.InboxSort.CLAIMED, descending=True),
-    Column("Quarantined", inboxes.InboxSort.QUARANTINED, descending=True),
+    Column("Pending", overviews.InboxSort.PENDING, descending=True),
+    Column("Oldest pending", overviews.InboxSort.OLDEST, descending=True),
+    Column("In progress", overviews.InboxSort.CLAIMED, descending=True),
+    Column("Quarantined", overviews.InboxSort.QUARANTINED, descending=True),
     Column("Projects", is_number=False),
 )
 
@@ -187,10 +187,10 @@ COLUMNS = (
 class InboxQuery:
     """The filter and sort order of the inbox table."""
 
-    state: inboxes.InboxCategory | None = None
+    state: overviews.InboxCategory | None = None
     name_part: str = ""
     project: str = ""
-    sort: inboxes.InboxSort = DEFAULT_SORT
+    sort: overviews.InboxSort = DEFAULT_SORT
     reverse: bool = False
     errors: Mapping[str, str] = field(default_factory=dict)
     """Errors by field. An invalid filter matches no inbox."""
@@ -213,9 +213,9 @@ class InboxQuery:
 
     def load_page(
         self, session: Session, *, limit: int, token: str | None
-    ) -> Page[inboxes.InboxOverview]:
+    ) -> Page[overviews.InboxOverview]:
         """Return one page of the matching inboxes."""
-        return inboxes.list_inboxes(
+        return overviews.list_inboxes(
             session,
             current_user.admin,
             limit=limit,
@@ -246,12 +246,12 @@ class InboxQuery:
 
 def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
     """Parse the query string. An unknown sort order falls back to the default."""
-    state = args.get("state", type=inboxes.InboxCategory)
+    state = args.get("state", type=overviews.InboxCategory)
     return InboxQuery(
         state=state,
         name_part=args.get("name", "").strip()[:190],
         project=args.get("project", "").strip()[:190],
-        sort=args.get("sort", DEFAULT_SORT, type=inboxes.InboxSort),
+        sort=args.get("sort", DEFAULT_SORT, type=overviews.InboxSort),
         reverse=args.get("order") == "back",
         errors={"state": forms.INVALID_CHOICE} if args.get("state") and state is None else {},
     )
@@ -294,13 +294,13 @@ def export() -> Response:
     if query.errors:
         raise forms.InvalidInput(forms.join_errors(query.errors), back_url=query.url())
     by_name = replace(
-        query, sort=inboxes.InboxSort.NAME, reverse=False
+        query, sort=overviews.InboxSort.NAME, reverse=False
     )  # Counts change between pages.
     rows, token = list[str](), None
 
     def load_rows(session: Session) -> Page[str]:
         page = by_name.load_page(session, limit=AGENTS_PER_TRANSACTION, token=token)
-        projects = inboxes.load_granted_projects(session, page.items)
+        projects = overviews.load_granted_projects(session, page.items)
         return page.map(lambda inbox: _format_row(inbox, projects[inbox.agent.id]))
 
     while len(rows) <= MAX_EXPORTED_AGENTS:

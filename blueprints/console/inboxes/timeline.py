@@ -12,8 +12,8 @@ from blueprints.console.common.filters import consumer_label
 from restante.audit.entries import Action
 from restante.lifecycle import Status
 from restante.models.audit import AuditEntry
-from restante.reporting.event_detail import EventDetail
-from restante.reporting.event_questions import AskedQuestion
+from restante.reporting.events.event_detail import EventDetail
+from restante.reporting.events.event_questions import AskedQuestion
 
 _CORRECTED = re.compile(r"corrected by (evt_[0-9a-f]{32}): ")
 _ATTEMPT_FAILED = "Attempt failed: "

@@ -27,7 +27,7 @@ from restante.inbox.publishing.members import publish_as_member
 from restante.models.accounts import Client, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
-from restante.reporting.event_detail import inspect_event, read_payload
+from restante.reporting.events.event_detail import inspect_event, read_payload
 from restante_server.extensions import app_state, db
 
 blueprint = Blueprint("test_event", __name__)

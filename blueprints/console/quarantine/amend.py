@@ -26,8 +26,8 @@ from restante.models.bulk import BulkAction
 from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_amended_payload, check_may_amend
-from restante.reporting.event_detail import inspect_event, read_payload
-from restante.reporting.event_labels import load_labels
+from restante.reporting.events.event_detail import inspect_event, read_payload
+from restante.reporting.events.event_labels import load_labels
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("amend", __name__)

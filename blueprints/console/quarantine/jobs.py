@@ -14,7 +14,7 @@ from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.bulk import JobState
 from restante.permissions.roles import Permission
-from restante.reporting.canaries import load_canary
+from restante.reporting.inboxes.canaries import load_canary
 
 blueprint = Blueprint("jobs", __name__)
 

@@ -27,11 +27,15 @@ from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
-from restante.reporting.event_detail import inspect_event, load_provider_messages, read_content
-from restante.reporting.event_labels import load_labels
-from restante.reporting.inboxes import read_inboxes
-from restante.reporting.name_search import list_agent_names
-from restante.reporting.search_terms import list_recent_terms
+from restante.reporting.events.event_detail import (
+    inspect_event,
+    load_provider_messages,
+    read_content,
+)
+from restante.reporting.events.event_labels import load_labels
+from restante.reporting.inboxes.overviews import read_inboxes
+from restante.reporting.search.name_search import list_agent_names
+from restante.reporting.search.search_terms import list_recent_terms
 
 blueprint = Blueprint("quarantine", __name__)
 

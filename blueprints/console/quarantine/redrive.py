@@ -27,8 +27,8 @@ from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, InvalidFilte
 from restante.models.bulk import BulkAction
 from restante.models.types import not_null
 from restante.permissions.roles import Permission
-from restante.reporting.event_detail import inspect_event
-from restante.reporting.inboxes import read_inboxes
+from restante.reporting.events.event_detail import inspect_event
+from restante.reporting.inboxes.overviews import read_inboxes
 from restante_server.extensions import htmx
 
 blueprint = Blueprint("redrive", __name__)

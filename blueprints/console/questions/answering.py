@@ -22,7 +22,7 @@ from restante.ids import Prefix, decode_id
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
-from restante.reporting.event_detail import find_pull_request_url
+from restante.reporting.events.event_detail import find_pull_request_url
 from restante.storage.pagination import Page
 
 blueprint = Blueprint("questions", __name__)

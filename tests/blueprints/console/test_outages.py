@@ -8,7 +8,7 @@ import pytest
 
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.models.members import Role
-from restante.reporting import alerts
+from restante.reporting.alerts import alerts
 from tests.blueprints.console.support.browser import signed_in, visit
 from tests.blueprints.console.support.failures import OUTAGE, OUTAGE_REASON, report_outage
 from tests.blueprints.console.support.pages import alert_titles, list_alerts

@@ -11,7 +11,7 @@ from sqlalchemy import update
 
 from restante.models.accounts import Client
 from restante.models.members import Role
-from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
+from restante.reporting.alerts.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.pages import alert_titles, figures

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting.alerts import LONG_WAIT
+from restante.reporting.alerts.alerts import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.pages import alert_titles, figures
 from tests.support.world import Caller, World
@@ -14,7 +14,7 @@ from tests.support.world import Caller, World
 def test_total_is_exact_beyond_the_cap_of_an_inbox(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.reporting.inboxes.INBOX_COUNT_CAP", 3)
+    monkeypatch.setattr("restante.reporting.inboxes.overviews.INBOX_COUNT_CAP", 3)
     browser = signed_in(world)
     for _ in range(3):
         bob.publish(alice)
@@ -49,7 +49,7 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
 def test_capped_count_of_expired_leases_is_shown_as_a_minimum(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.reporting.alerts.SCAN_LIMIT", 1)
+    monkeypatch.setattr("restante.reporting.alerts.alerts.SCAN_LIMIT", 1)
     alice.publish(bob)
     bob.claim(limit=1, lease_seconds=30)
     world.pass_time(120)

@@ -16,11 +16,12 @@ from restante.audit.entries import IN_PROCESS, Action
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.members import Role
-from restante.reporting import event_search, inbox_changes
-from restante.reporting.event_counts import count_events
-from restante.reporting.event_search import list_tenant_events
-from restante.reporting.id_search import complete_event_id
-from restante.reporting.search_terms import load_event_values
+from restante.reporting.inboxes import inbox_changes
+from restante.reporting.search import event_search
+from restante.reporting.search.event_counts import count_events
+from restante.reporting.search.event_search import list_tenant_events
+from restante.reporting.search.id_search import complete_event_id
+from restante.reporting.search.search_terms import load_event_values
 from restante.storage.clock import database_now
 from tests.support.databases.large_inbox import Amounts, fill
 from tests.support.databases.per_worker import TestDatabase

@@ -24,9 +24,9 @@ from restante.lifecycle import State
 from restante.models.accounts import Client, GrantedScope, Project
 from restante.models.inbox import Inbox, Presence, QueueEntry
 from restante.models.members import Role
-from restante.reporting.alerts import load_alerts
-from restante.reporting.event_search import list_tenant_events
-from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
+from restante.reporting.alerts.alerts import load_alerts
+from restante.reporting.inboxes.overviews import InboxCategory, InboxSort, list_inboxes
+from restante.reporting.search.event_search import list_tenant_events
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts

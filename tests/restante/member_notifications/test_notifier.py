@@ -23,7 +23,7 @@ from restante.models.members import MemberChannel
 from restante.models.types import not_null
 from restante.operations.clock_repair import reset_column
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
-from restante.reporting.attention import ALERT_KINDS
+from restante.reporting.alerts.attention import ALERT_KINDS
 from restante.storage.clock import database_now
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from tests.restante.member_notifications.receiver import URL

@@ -17,7 +17,7 @@ from restante.models.callbacks import CallbackStatus
 from restante.models.coordination import MemoryEntry
 from restante.models.notifications import Node, OpenStream
 from restante.permissions.scopes import ScopeAction
-from restante.reporting.inboxes import list_streams
+from restante.reporting.inboxes.overviews import list_streams
 from restante.storage.clock import database_now
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put

@@ -18,9 +18,9 @@ from restante.lifecycle import Status
 from restante.models.inbox import ArchivedEvent
 from restante.models.members import Role
 from restante.operations.restore import restore_inboxes
-from restante.reporting import event_search
-from restante.reporting.event_counts import Count, count_events
-from restante.reporting.search_terms import load_event_values
+from restante.reporting.search import event_search
+from restante.reporting.search.event_counts import Count, count_events
+from restante.reporting.search.search_terms import load_event_values
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from restante.reporting.alerts import (
+from restante.reporting.alerts.alerts import (
     MAX_INBOXES,
     MAX_NEARLY_FULL,
     load_alerts,
 )
-from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
+from restante.reporting.inboxes.overviews import InboxCategory, InboxSort, list_inboxes
 from tests.restante.reporting.operators import operator_of
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, set_rules

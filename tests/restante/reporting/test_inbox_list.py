@@ -10,17 +10,17 @@ from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status
 from restante.models.accounts import PrincipalKind
 from restante.quarantine.listing import count_quarantined
-from restante.reporting import inboxes
-from restante.reporting.alerts import LONG_WAIT, load_alerts
-from restante.reporting.conversations import load_thread
-from restante.reporting.event_detail import inspect_event, read_payload
-from restante.reporting.inbox_events import (
+from restante.reporting.alerts.alerts import LONG_WAIT, load_alerts
+from restante.reporting.events.conversations import load_thread
+from restante.reporting.events.event_detail import inspect_event, read_payload
+from restante.reporting.inboxes import overviews
+from restante.reporting.inboxes.inbox_events import (
     ListedEvent,
     count_finished,
     list_events,
 )
-from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
-from restante.reporting.waits import WaitReason, list_waits
+from restante.reporting.inboxes.overviews import InboxSort, list_inboxes, read_inbox
+from restante.reporting.inboxes.waits import WaitReason, list_waits
 from restante.storage.transaction import Database
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
 from tests.restante.reporting.operators import operator_of
@@ -75,7 +75,7 @@ def test_an_inbox_is_counted_by_state(inbox: AgentInbox) -> None:
 def test_count_stops_at_the_cap_but_the_oldest_event_is_found(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inboxes, "INBOX_COUNT_CAP", 2)
+    monkeypatch.setattr(overviews, "INBOX_COUNT_CAP", 2)
     inbox.publish()
     pass_time(inbox.database, 10)
     inbox.publish_many([inbox.publication(priority=1)] * 4)
@@ -212,5 +212,5 @@ def test_counts_of_finished_events_match_the_lists(
     for newest_first in (True, False):
         assert len(events(inbox, Status.CANCELLED, newest_first=newest_first)) == 4
         assert len(events(inbox, Status.COMPLETED, newest_first=newest_first)) == 7
-    monkeypatch.setattr("restante.reporting.inbox_events.INBOX_COUNT_CAP", 4)
+    monkeypatch.setattr("restante.reporting.inboxes.inbox_events.INBOX_COUNT_CAP", 4)
     assert count() == [5, 4, 0]

@@ -11,12 +11,17 @@ from restante.accounts.admin import AdminCaller
 from restante.errors import PageTokenInvalid
 from restante.models.inbox import Presence
 from restante.models.stats import InboxHistory
-from restante.reporting.alerts import (
+from restante.reporting.alerts.alerts import (
     MAX_INBOXES,
     STALL_THRESHOLD,
     load_alerts,
 )
-from restante.reporting.inboxes import InboxCategory, InboxOverview, InboxSort, list_inboxes
+from restante.reporting.inboxes.overviews import (
+    InboxCategory,
+    InboxOverview,
+    InboxSort,
+    list_inboxes,
+)
 from restante.reporting.stats.inbox_history import (
     write_depth_history,
 )

@@ -12,7 +12,7 @@ from restante.models.coordination import AssignmentState
 from restante.models.members import Role
 from restante.operations.status import database_report, load_system_status
 from restante.quarantine import causes, listing
-from restante.reporting.event_search import list_tenant_events
+from restante.reporting.search.event_search import list_tenant_events
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.operators import operator_of
 from tests.support.factories import AgentInbox, make_tenant

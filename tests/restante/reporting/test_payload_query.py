@@ -7,7 +7,7 @@ import unicodedata
 import pytest
 
 from restante.accounts.redaction import RedactedJson
-from restante.reporting.payload_query import PayloadQuery
+from restante.reporting.search.payload_query import PayloadQuery
 
 PAYLOAD = RedactedJson(
     rb'{"city": "Z\u00fcrich \ud83d\ude00", "url": "a\/b?x=1", "note": "say \"hi\"\nnow",'

@@ -28,7 +28,7 @@ from restante.models.callbacks import CallbackMode
 from restante.models.sources import Scheme
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
-from restante.reporting import alerts
+from restante.reporting.alerts import alerts
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.sources.manage import create_source
 from restante.sources.secrets import SourceSecrets

@@ -45,7 +45,7 @@ from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.operations.offboarding import set_status
 from restante.operations.restore import restore_inboxes
 from restante.permissions.scopes import TenantScope
-from restante.reporting.waits import get_receipt_with_reason
+from restante.reporting.inboxes.waits import get_receipt_with_reason
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context

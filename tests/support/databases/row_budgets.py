@@ -28,12 +28,17 @@ from restante.inbox.state.cancel import cancel_for_removal
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
-from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
-from restante.reporting.inbox_events import (
+from restante.reporting.alerts.alerts import SCAN_LIMIT, list_stalled_events
+from restante.reporting.inboxes.inbox_events import (
     count_finished,
     list_events,
 )
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxSort, list_inboxes, read_inbox
+from restante.reporting.inboxes.overviews import (
+    INBOX_COUNT_CAP,
+    InboxSort,
+    list_inboxes,
+    read_inbox,
+)
 from restante.reporting.stats.depths import measure_tenant
 from tests.support.databases.large_inbox import Large
 from tests.support.factories import AgentInbox, pass_time

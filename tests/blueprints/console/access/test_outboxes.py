@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import httpx2
 import pytest
 
-from restante.reporting import outboxes
+from restante.reporting.alerts import outboxes
 from restante_agent import Client
 from restante_agent.outbox import enqueue, poison, reporter
 from restante_agent.outbox.database import Database

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting import event_search
+from restante.reporting.search import event_search
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.failures import ERROR, release_all
 from tests.blueprints.console.support.pages import row_event_ids

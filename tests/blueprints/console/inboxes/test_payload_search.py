@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting import payload_search
+from restante.reporting.search import payload_search
 from tests.blueprints.console.support.browser import (
     actions,
     audit_entries,

@@ -21,7 +21,7 @@ from restante.ids import Prefix, parse_id
 from restante.models.auth import CLIENT_SECRET, DEVICE, PUBLIC_JWK, Credential
 from restante.models.inbox import RefusalCause
 from restante.notifications.presence import Refusal, write_claims, write_refusals
-from restante.reporting import alerts
+from restante.reporting.alerts import alerts
 from restante.storage.clock import database_now
 from restante_server.jobs import passes
 from tests.blueprints.console.support.browser import Browser, signed_in

@@ -59,7 +59,7 @@ def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
         "restante/inbox/leasing/schemas.py",
         "restante/inbox/events/failures.py",
         "restante/models/inbox.py",
-        "restante/reporting/event_detail.py",
+        "restante/reporting/events/event_detail.py",
     }
 
 

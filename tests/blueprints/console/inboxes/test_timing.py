@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from restante.reporting import inbox_changes
+from restante.reporting.inboxes import inbox_changes
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.failures import ERROR
 from tests.blueprints.support.events import settle, settle_next

@@ -15,8 +15,8 @@ from restante.models.auth import Credential
 from restante.models.callbacks import Callback
 from restante.models.members import Member, MemberStatus
 from restante.permissions.scopes import TenantScope
-from restante.reporting import alerts
-from restante.reporting.waits import WaitReason
+from restante.reporting.alerts import alerts
+from restante.reporting.inboxes.waits import WaitReason
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.logins import add_login, device, poll_device
 from tests.blueprints.console.support.presence import save_presence

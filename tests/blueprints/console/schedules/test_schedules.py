@@ -10,7 +10,7 @@ from restante.ids import Prefix, decode_id
 from restante.members.accounts import change_role, deactivate_member
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied
-from restante.reporting.alerts import MAX_PRODUCERS
+from restante.reporting.alerts.alerts import MAX_PRODUCERS
 from restante.schedules.manage import (
     delete_schedule,
     pause_schedule,

@@ -33,9 +33,9 @@ from restante.models.inbox import (
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
-from restante.reporting.event_conditions import EventKey, build_conditions, get_table
-from restante.reporting.event_timing import load_timings
-from restante.reporting.inbox_events import (
+from restante.reporting.events.event_conditions import EventKey, build_conditions, get_table
+from restante.reporting.events.event_timing import load_timings
+from restante.reporting.inboxes.inbox_events import (
     INBOX_COLUMNS,
     SCHEDULED_COLUMNS,
     ListedEvent,

@@ -20,12 +20,12 @@ from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.reporting import event_search
-from restante.reporting.event_conditions import (
+from restante.reporting.events.event_conditions import (
     HAS_FAILED,
     build_conditions,
     select_effective_state,
 )
+from restante.reporting.search import event_search
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
 

@@ -24,8 +24,13 @@ from restante.models.outboxes import OutboxReport
 from restante.models.types import not_null
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
-from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, SCAN_LIMIT, load_near_expiries
-from restante.reporting.inboxes import InboxOverview
+from restante.reporting.alerts.alerts import (
+    GROWTH_PERIOD,
+    LONG_WAIT,
+    SCAN_LIMIT,
+    load_near_expiries,
+)
+from restante.reporting.inboxes.overviews import InboxOverview
 from restante.storage.clock import database_now
 
 MAX_WAIT = timedelta(days=1)

@@ -36,9 +36,9 @@ from restante.models.inbox import (
 )
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.reporting.event_conditions import EventKey
-from restante.reporting.event_timing import EventTiming, load_timings
-from restante.reporting.inboxes import INBOX_COUNT_CAP
+from restante.reporting.events.event_conditions import EventKey
+from restante.reporting.events.event_timing import EventTiming, load_timings
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows

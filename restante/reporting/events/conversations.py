@@ -28,7 +28,7 @@ from restante.inbox.events.publication import hash_key
 from restante.lifecycle import Status
 from restante.models.inbox import EventCorrelation
 from restante.permissions.roles import Permission
-from restante.reporting import event_detail
+from restante.reporting.events import event_detail
 from restante.storage.clock import database_now
 
 COUNT_CAP = 500

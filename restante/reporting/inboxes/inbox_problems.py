@@ -22,8 +22,8 @@ from restante.inbox.events.failures import load_last_failure
 from restante.lifecycle import Status
 from restante.models.auth import Login
 from restante.permissions.roles import Permission
-from restante.reporting.inbox_events import ListedEvent, list_events
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
+from restante.reporting.inboxes.inbox_events import ListedEvent, list_events
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.stats.depths import measure_depths
 from restante.storage.clock import database_now
 

@@ -18,8 +18,8 @@ from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, EventCorrelation, InboxEvent, ScheduledEvent
 from restante.permissions.roles import Permission
-from restante.reporting.event_conditions import EventKey
-from restante.reporting.event_search import limit_to_step, select_in_order
+from restante.reporting.events.event_conditions import EventKey
+from restante.reporting.search.event_search import limit_to_step, select_in_order
 from restante.storage.text import contains_text
 
 SUGGESTION_SCAN_LIMIT = 500

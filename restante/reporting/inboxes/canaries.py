@@ -18,7 +18,7 @@ from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.bulk import BulkJob
 from restante.models.inbox import EventFailure
 from restante.models.types import not_null
-from restante.reporting.inboxes import InboxOverview, read_inbox
+from restante.reporting.inboxes.overviews import InboxOverview, read_inbox
 from restante.storage.clock import database_now
 
 

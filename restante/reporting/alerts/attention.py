@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import Callback
 from restante.models.outboxes import OutboxReport
-from restante.reporting.alerts import Alerts
-from restante.reporting.urgency import Urgency
+from restante.reporting.alerts.alerts import Alerts
+from restante.reporting.alerts.urgency import Urgency
 
 ProblemIds = tuple[str, str | None]
 """An ID that stays the same while a problem lasts, and the public ID of the resource to name.

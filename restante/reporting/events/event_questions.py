@@ -18,8 +18,8 @@ from restante.models.accounts import Client
 from restante.models.inbox import ArchivedEvent, InboxEvent
 from restante.models.questions import Answer
 from restante.questions.payload import decode_string, parse_question
-from restante.reporting.conversations import ConversationIds
-from restante.reporting.event_detail import EventDetail, EventSummary, summarize_event
+from restante.reporting.events.conversations import ConversationIds
+from restante.reporting.events.event_detail import EventDetail, EventSummary, summarize_event
 from restante.storage.clock import database_now, format_timestamp
 
 MAX_QUESTIONS = 20

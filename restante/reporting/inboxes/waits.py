@@ -34,7 +34,7 @@ from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.questions.answerers import load_enabled_answerers
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
 from restante.storage.repeated_select import RepeatedSelect
 
 

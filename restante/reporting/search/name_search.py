@@ -16,7 +16,7 @@ from restante.models.members import Member
 from restante.models.schedules import Schedule
 from restante.models.sources import Source
 from restante.permissions.roles import Permission
-from restante.reporting.search_terms import rank_matches
+from restante.reporting.search.search_terms import rank_matches
 from restante.storage.text import contains_text
 
 

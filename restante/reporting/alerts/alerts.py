@@ -50,13 +50,13 @@ from restante.models.stats import Sample
 from restante.models.types import not_null
 from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
-from restante.reporting import inboxes as inbox_reports
-from restante.reporting.outboxes import list_failing_outboxes
+from restante.reporting.alerts.outboxes import list_failing_outboxes
+from restante.reporting.inboxes import overviews as inbox_reports
+from restante.reporting.inboxes.waits import Wait, WaitReason, list_waits, load_access
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.reporting.stats.snapshot import DepthSnapshot
-from restante.reporting.waits import Wait, WaitReason, list_waits, load_access
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now

@@ -25,10 +25,10 @@ from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload, ScheduledEvent
 from restante.permissions.roles import Permission
-from restante.reporting import event_search
-from restante.reporting.event_conditions import EventKey
-from restante.reporting.event_detail import redact_payload
-from restante.reporting.payload_query import PayloadQuery
+from restante.reporting.events.event_conditions import EventKey
+from restante.reporting.events.event_detail import redact_payload
+from restante.reporting.search import event_search
+from restante.reporting.search.payload_query import PayloadQuery
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 

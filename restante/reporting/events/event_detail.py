@@ -31,7 +31,7 @@ from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
 from restante.models.sources import Scheme
 from restante.permissions.roles import Permission
-from restante.reporting.event_timing import EventTiming, load_timings
+from restante.reporting.events.event_timing import EventTiming, load_timings
 from restante.storage.clock import database_now
 
 

@@ -21,8 +21,8 @@ from restante.models.inbox import InboxEvent, OrderingKey
 from restante.models.types import not_null
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import load_enabled_answerers
-from restante.reporting.event_detail import EventSummary, summarize_event
-from restante.reporting.waits import Wait, WaitReason
+from restante.reporting.events.event_detail import EventSummary, summarize_event
+from restante.reporting.inboxes.waits import Wait, WaitReason
 from restante.storage.clock import format_timestamp
 
 

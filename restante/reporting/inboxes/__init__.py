@@ -1,0 +1,1 @@
+"""Count and list the events of inboxes, and diagnose their problems."""
