@@ -99,7 +99,10 @@ def compute_signature(event_type: str, failure: Failure) -> str:
 
 
 LEASE_EXPIRED = Failure("lease_expired", "The lease expired before the event was settled.")
-NO_RESPONSE = Failure("callback_no_response", "The callback endpoint sent no valid response.")
+NO_RESPONSE = Failure(
+    "callback_no_response",
+    "The callback endpoint sent no valid response, or its proxy stopped waiting for one.",
+)
 ABANDONED_BY = "callback:unanswered"
 """The consumer of a lease that a callback has given up. It expires with `NO_RESPONSE`."""
 

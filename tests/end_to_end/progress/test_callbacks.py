@@ -397,6 +397,30 @@ def test_events_beside_a_killed_worker_complete_although_challenges_pass(
     ] * others
 
 
+@pytest.mark.parametrize("answer", [502, FailureCause.PROTOCOL])
+def test_event_beside_a_crash_completes_although_the_limit_recovers_between_retries(
+    endpoint: Endpoint, answer: Answer
+) -> None:
+    crashes = 0
+
+    def handle(number: int) -> Answer:
+        nonlocal crashes
+        earlier, end = crashes, endpoint.now + {0: 1.5, 1: 8}.get(number, 0)
+        while endpoint.now < end and crashes == earlier:
+            endpoint.work(0.25)
+        if number == 0:
+            crashes += 1
+        return 204 if crashes == earlier else answer
+
+    endpoint.handle = handle
+    endpoint.publish(2, max_attempts=3, backoff=(1, 1))
+    for _ in range(40):
+        endpoint.run(1)
+        endpoint.publish(4)
+    bad, slow, *_ = endpoint.list_states()
+    assert (bad, slow[0], endpoint.count_runs(0)) == (("quarantined", 3), "completed", 3)
+
+
 @pytest.mark.all_databases
 def test_other_outages_do_not_use_up_the_free_failure(endpoint: Endpoint) -> None:
     endpoint.publish(max_attempts=1)
