@@ -28,6 +28,7 @@ class EngineMetric(StrEnum):
     LEASE_EXPIRED = "lease_expired"
     ATTEMPT_FAILED = "attempt_failed"  # cause: lease_expired | released | rejected
     QUARANTINED = "quarantined"  # reason
+    EXPIRED = "expired"  # An event reached its deadline or the end of its retention.
     DELIVERED_MS = "delivered_ms"  # from available_at to ack or cursor commit
     END_TO_END_SECONDS = "end_to_end_seconds"  # from creation to ack or cursor commit
     COMPLETED_SECONDS = "completed_seconds"  # from first claim to ack

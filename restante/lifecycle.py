@@ -160,6 +160,7 @@ class EventRow:
     # Times
     available_at: datetime
     not_before: datetime | None
+    waiting_since: datetime | None
     due_at: datetime | None
     expires_at: datetime | None
     finished_at: datetime | None

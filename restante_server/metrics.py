@@ -82,6 +82,9 @@ COUNTERS = {
         "Events moved to quarantine (the dead-letter queue), by reason.",
         "reason",
     ),
+    EngineMetric.EXPIRED: _counter(
+        "expired_total", "Events that reached their deadline or the end of their retention."
+    ),
     EngineMetric.STALE_SETTLE: _counter(
         "stale_settles_total",
         "Acks, releases, rejects and renewals that failed because the claim was stale.",
@@ -171,6 +174,14 @@ LEASE_EXPIRY_RATE = _gauge(
     multiprocess_mode="livesum",
 )
 
+_SYMPTOM_LABELS = {
+    Measure.FAILING: ("failing", "false"),
+    Measure.FAILING_URGENT: ("failing", "true"),
+    Measure.OVERDUE: ("overdue", "false"),
+    Measure.OVERDUE_URGENT: ("overdue", "true"),
+    Measure.DROPPED: ("dropped", "false"),
+}
+
 
 class _SampleCollector(Collector):
     """A collector for the database metrics in the last sample."""
@@ -195,6 +206,15 @@ class _SampleCollector(Collector):
             elif measure == Measure.DEPTH_OF_THE_REST:
                 depth.add_metric(["rest", ""], amount)
         yield depth
+        symptoms = GaugeMetricFamily(
+            "inboxes_with_symptom",
+            "Inboxes whose events are failing, are overdue, or were dropped in the last day. Urgent "
+            "ones need a person, and the others may only have a sleeping agent.",
+            labels=["symptom", "urgent"],
+        )
+        for measure, labels in _SYMPTOM_LABELS.items() if self._sample else ():
+            symptoms.add_metric(labels, self._sample.get((GLOBAL_SCOPE, measure), 0))
+        yield symptoms
         descriptions = {
             Measure.OLDEST_PENDING_AGE: "Age in seconds of the oldest pending event.",
             Measure.OLDEST_TIMER_AGE: "Seconds by which background maintenance is behind on its "

@@ -235,6 +235,7 @@ def subscribe(agent_id: str) -> Response:
         state.streams.close(stream)
         raise
     state.presence.record(principal.id)
+    state.presence.record_success(principal.id)
     frames = FrameIterator(
         state.streams, stream, ready_frame(initial, state.settings.heartbeat_seconds)
     )

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -361,25 +361,24 @@ def _group_headers(environ: Environ) -> dict[str, Sequence[str]]:
 def audit_denial(error: engine_errors.RestanteError, request: Request) -> None:
     """Write a denied request to the audit log, unless its token was only missing or expired.
 
-    If the denial keeps an agent from claiming, the console also shows it on the agent's page.
+    If the denial keeps an agent from claiming or a service from publishing, the console shows it.
     This opens its own transaction after the request's. The response is the same if it fails.
     """
     denial = _build_denial(error, request)
     if denial is None:
         return
     app_state().denials.record(denial)
-    if _can_claim_through(request) and (
-        refusal := explain_request_error(denial.caller_id or "", error)
-    ):
+    if refusal := explain_request_error(denial.caller_id or "", error, _list_route_scopes(request)):
         app_state().presence.record_refusal(refusal)
 
 
-def _can_claim_through(request: Request) -> bool:
-    """Return whether the request's route is one that an agent needs in order to handle events."""
+def _list_route_scopes(request: Request) -> Collection[object]:
+    """Return the actions and scopes that the request's route accepts. MCP's has several tools."""
+    if request.environ.get(_AUDIENCE_KEY) is Audience.MCP:
+        return ScopeAction.CLAIM, ScopeAction.PUBLISH
     view = current_app.view_functions.get(request.endpoint or "")
     access = None if view is None else find_access(view)
-    is_mcp = request.environ.get(_AUDIENCE_KEY) is Audience.MCP
-    return is_mcp or (access is not None and ScopeAction.CLAIM in access.scopes)
+    return () if access is None else access.scopes
 
 
 def _build_denial(error: engine_errors.RestanteError, request: Request) -> DeniedRequest | None:

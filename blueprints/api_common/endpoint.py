@@ -250,6 +250,8 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
         else:
             if ScopeAction.CLAIM in endpoint.access.scopes and not endpoint.housekeeping:
                 state.presence.record_claim(call.principal.id)
+            else:
+                state.presence.record_success(call.principal.id)
             return response
         finally:
             if caller.confirmed and shows_presence:

@@ -163,4 +163,5 @@ def authenticate(http_request: Request, protocol: AgentProtocol) -> ApiRequest:
     if protocol not in caller.principal.protocols:
         raise ProtocolDisabled
     auth.check_unsigned(http_request, caller.principal)
+    app_state().presence.record_success(caller.principal.id)
     return ApiRequest(http_request, caller, {})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 from flask import Blueprint, flash, g, redirect, render_template, request, url_for
@@ -17,17 +17,12 @@ from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.reporting.alerts.alerts import (
-    MAX_INBOXES,
-    MAX_PRODUCERS,
-    Alerts,
-    load_alerts,
-)
-from restante.reporting.alerts.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
-from restante.reporting.alerts.attention import build_alerts, limit_alerts
+from restante.reporting.alerts.alert import TenantState
+from restante.reporting.alerts.attention import limit_alerts, load_alerts
+from restante.reporting.alerts.rules import MAX_ITEMS
 from restante.reporting.checklist import load_checklist
-from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP
-from restante.reporting.stats.depths import EMPTY, sum_depths
+from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, load_deepest
+from restante.reporting.stats.depths import EMPTY, measure_tenant, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
 from restante.storage.clock import database_now
@@ -37,8 +32,7 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("overview", __name__)
 
-MAX_CALLBACKS_NAMED = 3
-"""The number of callbacks awaiting approval that are listed, oldest first."""
+MAX_BACKLOGS = 7
 MAX_ALERTS = 6
 """With more rows, the depth chart would not fit on the first screen of a laptop."""
 
@@ -53,27 +47,26 @@ def index(session: Session) -> ResponseReturnValue:
     history, now = load_charts(session), database_now(session)
     g.badges = load_badges(session)
     badges, show_all = g.badges["badges"], request.args.get("needs") == "all"
-    summary = load_alerts(session, admin, unroutable=badges["assignments"].count)
-    all_alerts = build_alerts(summary, open_questions=badges["questions"].count)
+    depths = measure_tenant(session, admin.tenant_id)
+    tenant = TenantState(session, admin, now, depths, unroutable=badges["assignments"].count)
+    all_alerts = load_alerts(tenant, open_questions=badges["questions"].count)
     alerts = all_alerts if show_all else limit_alerts(all_alerts, MAX_ALERTS)
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),
         samples=_find_samples(session),
         show_all=show_all,
-        summary=summary,
         alerts=alerts,
         left_out=len(all_alerts) - len(alerts),
-        growing=summary.growth,
-        pending_callbacks=summary.to_approve[:MAX_CALLBACKS_NAMED],
+        causes=tenant.causes,
         count_caps={
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
-            "filling": NEARLY_FULL_COUNT_CAP,
-            "producers": MAX_PRODUCERS,
+            "items_loaded": MAX_ITEMS,
         },
-        figures=_load_figures(session, summary, history, now),
-        scan_limit=MAX_INBOXES,
+        figures=_load_figures(tenant, history),
+        inbox_count=len(depths),
+        deepest=load_deepest(session, admin.tenant_id, depths, now, limit=MAX_BACKLOGS),
         inbox_count_cap=INBOX_COUNT_CAP,
         day=timedelta(days=1),
         history=history,
@@ -100,16 +93,18 @@ def _find_samples(session: Session) -> SampleProcess | None:
     return app_state().sample_process if may_start else None
 
 
-def _load_figures(
-    session: Session, summary: Alerts, history: ChartSet, now: datetime
-) -> dict[str, Any]:
+def _load_figures(tenant: TenantState, history: ChartSet) -> dict[str, Any]:
     """Return the values of the six figures."""
-    admin, scope = current_user.admin, history.scope
-    hour = sum_counts(read_slots(session, admin, scope, MINUTE, now - timedelta(hours=1)))
+    scope, since = history.scope, tenant.now - timedelta(hours=1)
+    hour = sum_counts(read_slots(tenant.session, tenant.admin, scope, MINUTE, since))
     statuses = (Status.PENDING, Status.CLAIMED, Status.SCHEDULED, Status.QUARANTINED)
     depth = sum_depths(
         inbox.projects.get(scope.project_id, EMPTY) if scope.project_id else inbox.total
-        for inbox in summary.depths
+        for inbox in tenant.depths
     )
     counts = {status: f"{getattr(depth, status):,}" for status in statuses}
-    return {"counts": counts, "oldest_at": depth.oldest_at, "hour": hour}
+    queues = [queue for queue in tenant.queues if scope.project_id in (None, queue.project_id)]
+    retries = f"{sum(queue.retries for queue in queues):,}"
+    if any(queue.has_more_retries for queue in queues):
+        retries += "+"
+    return {"counts": counts, "retries": retries, "oldest_at": depth.oldest_at, "hour": hour}

@@ -102,6 +102,7 @@ class IssueTokenMixin:
             granted.audience,
             follows_grants=granted.follows_grants,
         )
+        app_state().presence.record_success(granted.client.principal_id)
         fields = {
             "access_token": issued.access_token,
             "token_type": "Bearer",

@@ -80,14 +80,30 @@ groups:
           summary: "Requests are slow."
           description: "The slowest route has a p99 latency of {{ $value | humanizeDuration }}. Check the load on the server and the database."
           runbook: docs/how-to/respond-to-alerts.md#restanteslow
-      - alert: RestanteEventsPendingTooLong
-        expr: max(oldest_pending_age_seconds{job="restante"}) > 86400
-        for: 15m
+      - alert: RestanteEventsFailing
+        expr: max(inboxes_with_symptom{job="restante",symptom="failing",urgent="true"}) > 0
+        for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "An event has been pending for over a day."
-          description: "The oldest pending event has waited for {{ $value | humanizeDuration }}. Check whether its agent is offline, paused or overloaded."
-          runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
+          summary: "Agents are failing their events."
+          description: "Inboxes in which events have kept failing for 5 minutes: {{ $value }}. The console's overview names them and their errors."
+          runbook: docs/how-to/respond-to-alerts.md#restanteeventsfailing
+      - alert: RestanteEventsOverdue
+        expr: max(inboxes_with_symptom{job="restante",symptom="overdue",urgent="true"}) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Events are overdue."
+          description: "Inboxes whose overdue events need a person: {{ $value }}. The console's overview names them and their causes."
+          runbook: docs/how-to/respond-to-alerts.md#restanteeventsoverdue
+      - alert: RestanteEventsDropped
+        expr: max(inboxes_with_symptom{job="restante",symptom="dropped"}) > 0
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Events have expired."
+          description: "Inboxes in which events expired in the last day: {{ $value }}. The console's overview names them."
+          runbook: docs/how-to/respond-to-alerts.md#restanteeventsdropped
       - alert: RestanteInboxNearlyFull
         expr: max by (agent, agent_name) (inbox_depth_per_agent{job="restante",agent!="rest"}) > 80000
         for: 5m

@@ -14,7 +14,12 @@ tests:
       - {series: 'oldest_expired_lease_age_seconds{job="restante"}', values: "1x60"}
       - {series: 'sample_age_seconds{job="restante"}', values: "14x60"}
       - {series: 'commits_lost{job="restante"}', values: "0x60"}
-      - {series: 'oldest_pending_age_seconds{job="restante"}', values: "60x60"}
+      # Laptops are asleep.
+      - {series: 'inboxes_with_symptom{job="restante",symptom="failing",urgent="false"}', values: "1x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="failing",urgent="true"}', values: "0x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="overdue",urgent="false"}', values: "30x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="overdue",urgent="true"}', values: "0x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="dropped",urgent="false"}', values: "0x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer"}', values: "5000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="rest"}', values: "900000x60"}
       - {series: 'quarantined_total{job="restante",reason="rejected"}', values: "0+0x30 1x30"}
@@ -32,7 +37,9 @@ tests:
       - {eval_time: 50m, alertname: RestanteMaintenanceBehind}
       - {eval_time: 50m, alertname: RestanteMetricsStale}
       - {eval_time: 50m, alertname: RestanteSlow}
-      - {eval_time: 50m, alertname: RestanteEventsPendingTooLong}
+      - {eval_time: 50m, alertname: RestanteEventsFailing}
+      - {eval_time: 50m, alertname: RestanteEventsOverdue}
+      - {eval_time: 50m, alertname: RestanteEventsDropped}
       - {eval_time: 50m, alertname: RestanteInboxNearlyFull}
       - {eval_time: 50m, alertname: RestanteQuarantineGrowing}
       - {eval_time: 50m, alertname: RestanteLeasesExpiring}
@@ -70,7 +77,10 @@ tests:
       - {series: 'oldest_expired_lease_age_seconds{job="restante"}', values: "90x60"}
       - {series: 'commits_lost{job="restante",instance="b:8000"}', values: "1x60"}
       - {series: 'sample_age_seconds{job="restante",instance="a:8000"}', values: "660x60"}
-      - {series: 'oldest_pending_age_seconds{job="restante",instance="a:8000"}', values: "172800x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="failing",urgent="true",instance="a:8000"}', values: "2x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="failing",urgent="true",instance="b:8000"}', values: "2x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="overdue",urgent="true",instance="a:8000"}', values: "3x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="dropped",urgent="false",instance="a:8000"}', values: "4x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer",instance="a:8000"}', values: "90000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer",instance="b:8000"}', values: "90000x60"}
       - {series: 'quarantined_total{job="restante",reason="attempts_exhausted"}', values: "0+2x60"}
@@ -130,13 +140,29 @@ tests:
               description: "The slowest route has a p99 latency of 2.46s. Check the load on the server and the database."
               runbook: docs/how-to/respond-to-alerts.md#restanteslow
       - eval_time: 50m
-        alertname: RestanteEventsPendingTooLong
+        alertname: RestanteEventsFailing
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: "An event has been pending for over a day."
-              description: "The oldest pending event has waited for 2d 0h 0m 0s. Check whether its agent is offline, paused or overloaded."
-              runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
+              summary: "Agents are failing their events."
+              description: "Inboxes in which events have kept failing for 5 minutes: 2. The console's overview names them and their errors."
+              runbook: docs/how-to/respond-to-alerts.md#restanteeventsfailing
+      - eval_time: 50m
+        alertname: RestanteEventsOverdue
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations:
+              summary: "Events are overdue."
+              description: "Inboxes whose overdue events need a person: 3. The console's overview names them and their causes."
+              runbook: docs/how-to/respond-to-alerts.md#restanteeventsoverdue
+      - eval_time: 50m
+        alertname: RestanteEventsDropped
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations:
+              summary: "Events have expired."
+              description: "Inboxes in which events expired in the last day: 4. The console's overview names them."
+              runbook: docs/how-to/respond-to-alerts.md#restanteeventsdropped
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull
         exp_alerts:

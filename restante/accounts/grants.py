@@ -23,6 +23,7 @@ from restante.errors import InsufficientScope, ValidationFailed
 from restante.ids import Prefix, PublicIdProperty
 from restante.models.accounts import Client, ClientStatus, GrantedScope, PrincipalKind
 from restante.notifications.notify import NEW_GRANTS, notify
+from restante.notifications.presence import end_scope_refusal
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import (
@@ -40,6 +41,8 @@ from restante.storage.pagination import Page, fetch_page
 from restante.storage.text import contains_text
 
 MAX_GRANTS = 200
+WORK_ACTIONS = {PrincipalKind.AGENT: ScopeAction.CLAIM, PrincipalKind.SERVICE: ScopeAction.PUBLISH}
+"""What each kind of client is for. The console shows a client that the server keeps from it."""
 
 
 def check_grants(
@@ -88,6 +91,13 @@ def allows(grant: Scope, scope: Scope) -> bool:
     """Return whether a grant allows all that a scope does. Tenant-wide publishing covers every project."""
     publishes = isinstance(scope, ProjectScope) and scope.action is ScopeAction.PUBLISH
     return covers(grant, scope) or (publishes and grant is TenantScope.EVENTS_PUBLISH)
+
+
+def grants_work(kind: PrincipalKind, scope: Scope | None) -> bool:
+    """Return whether a scope lets an agent claim, or lets a service publish."""
+    if scope is TenantScope.EVENTS_PUBLISH:
+        return kind is PrincipalKind.SERVICE
+    return isinstance(scope, ProjectScope) and scope.action is WORK_ACTIONS[kind]
 
 
 def require_can_grant_to_service(
@@ -212,6 +222,8 @@ def replace_grants(
         own = delete(GrantedScope).where(GrantedScope.principal_id == client.id)
         session.execute(own.where(GrantedScope.scope.in_([str(scope) for scope in withdrawn])))
     add_grants(session, client.id, given)
+    if any(grants_work(kind, scope) for scope in given):
+        end_scope_refusal(session, client.id)
     if client.default_project is None:
         client.default_project = find_default_project(session, admin.tenant_id, wanted)
         session.flush()

@@ -1,28 +1,29 @@
-"""Work out whether an error keeps an agent from claiming, and why, so that the console can say so.
+"""Work out whether an error keeps an agent from claiming or a service from publishing, and why.
 
-Client ids are public. A request therefore counts only if it proves that it comes from the agent: with
-a token, a secret or a key that is or was the agent's own. A stranger's guess proves nothing.
+Client ids are public. A request therefore counts only if it proves that it comes from the client: with
+a token, a secret or a key that is or was the client's own. A stranger's guess proves nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.grants import WORK_ACTIONS, grants_work
 from restante.auth import token_state
 from restante.auth.credentials import MAX_PUBLIC_KEYS
 from restante.auth.oauth.assertions import find_assertion_signer
 from restante.auth.signatures import errors
 from restante.errors import InsufficientScope, RestanteError, Unauthenticated
-from restante.ids import Prefix, decode_id
-from restante.models.accounts import Client, ClientStatus
+from restante.ids import decode_id
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import CLIENT_SECRET, DEVICE, PUBLIC_JWK, Credential, Login, RefreshToken
 from restante.models.inbox import RefusalCause
 from restante.notifications.presence import Refusal
 from restante.permissions.principal import ActionNotAllowed
-from restante.permissions.scopes import ScopeAction
+from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.tokens import hash_secret
 
@@ -34,13 +35,20 @@ _REVOCATION_CAUSES = {
 }
 
 
-def explain_request_error(client_id: str, error: RestanteError) -> Refusal | None:
-    """Explain the error of a request to claim or settle, whose token was issued to `client_id`."""
-    if (agent_id := decode_id(Prefix.AGENT, client_id)) is None:
+def explain_request_error(
+    client_id: str, error: RestanteError, route_scopes: Collection[object]
+) -> Refusal | None:
+    """Explain the error of a request whose token was issued to `client_id`.
+
+    Args:
+        route_scopes: The actions and scopes that the request's route accepts.
+    """
+    kind, principal_id = _parse_client_id(client_id)
+    if not principal_id or WORK_ACTIONS[kind] not in route_scopes:
         return None
     match error:
-        case Unauthenticated(reason=token_state.CREDENTIAL_REVOKED, credential_kind=str(kind)):
-            cause, detail = _REVOCATION_CAUSES[kind], ""
+        case Unauthenticated(reason=token_state.CREDENTIAL_REVOKED, credential_kind=str(name)):
+            cause, detail = _REVOCATION_CAUSES[name], ""
         case Unauthenticated(reason=token_state.TOKEN_REVOKED):
             cause, detail = RefusalCause.REVOKED_TOKEN, ""
         case errors.SignatureMissing():
@@ -49,39 +57,39 @@ def explain_request_error(client_id: str, error: RestanteError) -> Refusal | Non
             cause, detail = RefusalCause.CLOCK, ""
         case errors.SignatureError() | errors.DigestError():
             cause, detail = RefusalCause.SIGNATURE, error.detail
-        case ActionNotAllowed(action=ScopeAction.CLAIM):
+        case ActionNotAllowed() if error.action is WORK_ACTIONS[kind]:
             cause, detail = RefusalCause.SCOPE, error.detail
-        case InsufficientScope() if _includes_claim(error.scopes):
+        case InsufficientScope() if _includes_work(kind, error.scopes):
             cause, detail = RefusalCause.SCOPE, error.detail
         case _:
             return None
-    return Refusal(agent_id, cause, detail)
+    return Refusal(principal_id, cause, detail)
 
 
 def explain_invalid_scope(client_id: str, requested: str, error: str) -> Refusal | None:
     """Explain why an authenticated client got no token for the space-separated scopes."""
-    agent_id = decode_id(Prefix.AGENT, client_id)
-    if agent_id is None or not _includes_claim(requested.split()):
+    kind, principal_id = _parse_client_id(client_id)
+    if not principal_id or not _includes_work(kind, requested.split()):
         return None
-    return Refusal(agent_id, RefusalCause.SCOPE, error)
+    return Refusal(principal_id, RefusalCause.SCOPE, error)
 
 
 def explain_secret(session: Session, client_id: str, secret: str) -> Refusal | None:
     """Explain a client secret that the server has not accepted."""
     query = select(Credential.principal_id).where(
-        Credential.principal_id == (decode_id(Prefix.AGENT, client_id) or b""),
+        Credential.principal_id == _parse_client_id(client_id)[1],
         Credential.secret_hash == hash_secret(secret),
         Credential.revoked_at.is_not(None),
     )
-    agent_id = session.scalar(query)
-    return None if agent_id is None else Refusal(agent_id, RefusalCause.REVOKED_SECRET)
+    principal_id = session.scalar(query)
+    return None if principal_id is None else Refusal(principal_id, RefusalCause.REVOKED_SECRET)
 
 
 def explain_assertion(session: Session, client_id: str, assertion: str) -> Refusal | None:
     """Explain a client assertion that the server has not accepted. Only the newest keys are tried."""
     query = (
         select(*Credential.__table__.c["credential_id", "principal_id", "public_jwk", "revoked_at"])
-        .filter_by(principal_id=decode_id(Prefix.AGENT, client_id) or b"", kind=PUBLIC_JWK)
+        .filter_by(principal_id=_parse_client_id(client_id)[1], kind=PUBLIC_JWK)
         .join(Client, Client.principal_id == Credential.principal_id)
         .where(Client.status == ClientStatus.ACTIVE)
         .order_by(Credential.created_at.desc())
@@ -111,5 +119,13 @@ def explain_refresh_token(session: Session, token: str) -> Refusal | None:
     return None if agent_id is None else Refusal(agent_id, RefusalCause.ENDED_LOGIN)
 
 
-def _includes_claim(scopes: Sequence[object]) -> bool:
-    return any(str(scope).endswith(f":{ScopeAction.CLAIM}") for scope in scopes)
+def _parse_client_id(client_id: str) -> tuple[PrincipalKind, bytes]:
+    """Return the kind and the id that a public ID names. The id is empty if it names no client."""
+    for kind in WORK_ACTIONS:
+        if principal_id := decode_id(kind.prefix, client_id):
+            return kind, principal_id
+    return PrincipalKind.AGENT, b""
+
+
+def _includes_work(kind: PrincipalKind, scopes: Sequence[object]) -> bool:
+    return any(grants_work(kind, parse_scope(str(scope))) for scope in scopes)

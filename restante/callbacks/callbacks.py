@@ -176,12 +176,11 @@ _IS_FAILING = and_(Callback.status == CallbackStatus.ACTIVE, Callback.failures >
 
 
 def list_for_alert(
-    session: Session, admin: AdminCaller, *, limit: int, status: CallbackStatus | None = None
+    session: Session, admin: AdminCaller, *, limit: int, status: CallbackStatus
 ) -> Sequence[Callback]:
-    """Return the callbacks with a status, or else the failing ones, each agent's oldest first."""
+    """Return the callbacks with a status, each agent's oldest first."""
     admin.require(Permission.CALLBACKS_READ)
-    condition = _IS_FAILING if status is None else Callback.status == status.value
-    query = _select_in_tenant(admin.tenant_id).where(condition)
+    query = _select_in_tenant(admin.tenant_id).where(Callback.status == status.value)
     order = take_turns(Callback.agent_id, Callback.callback_id)
     return session.scalars(query.order_by(*order).limit(limit)).all()
 

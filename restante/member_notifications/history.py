@@ -32,6 +32,13 @@ class ItemHistory:
         """Build a history from its JSON."""
         return cls(**orjson.loads(stored))
 
+    def cover(self, keys: set[str]) -> None:
+        """Record items that need no message, because the message about another stands for them.
+
+        So a backlog is not reported as overdue just after its cause has been fixed.
+        """
+        self.reported |= dict.fromkeys(keys)
+
     def observe(self, keys: set[str], now: float, not_due: set[str]) -> bool:
         """Record which items exist now, and return whether to send the pending ones.
 

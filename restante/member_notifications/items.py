@@ -10,12 +10,13 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
 from restante.audit.entries import SERVER
+from restante.coordination.assignment_listing import count_unroutable
 from restante.models.members import Member
 from restante.questions import listing
-from restante.reporting.alerts.alerts import load_alerts
-from restante.reporting.alerts.attention import list_problems
-from restante.reporting.alerts.urgency import Urgency
+from restante.reporting.alerts.alert import TenantState
+from restante.reporting.alerts.attention import load_alerts
 from restante.reporting.stats.snapshot import DepthSnapshot
+from restante.storage.clock import database_now
 
 OPEN, EXPIRING = "Open questions", "Questions that expire soon"
 MAX_QUESTIONS = 500
@@ -27,18 +28,20 @@ MAX_REMINDER_LEAD = timedelta(hours=1)
 class Item(NamedTuple):
     """A question, reminder or alert. `label` is fixed text, and an administrator chose `name`.
 
-    An item that is not due causes no message, because it may end when its agent wakes.
+    The other fields are those of an alert's `Problem`.
     """
 
     label: str
     id: str
     name: str | None
     is_due: bool = True
+    is_covered: bool = False
+    topic: str | None = None
 
     @property
     def key(self) -> str:
         """The text that identifies the item from one check to the next."""
-        return f"{self.label}:{self.id}"
+        return f"{self.topic or self.label}:{self.id}"
 
 
 def list_question_items(session: Session, member: Member, now: datetime) -> list[Item]:
@@ -62,9 +65,12 @@ def list_alert_items(
 ) -> list[Item]:
     """Return the problems under "Needs attention". They depend only on the tenant and the role."""
     admin = AdminCaller.from_member(member, SERVER, sudo=False)
-    alerts = load_alerts(session, admin, snapshot=snapshot)
-    problems = dict.fromkeys(list_problems(alerts, Urgency(session, admin)))
-    names = display_names(session, admin.tenant_id, (named for _, (_, named), _ in problems))
+    depths = (snapshot or DepthSnapshot()).measure_tenant(session, admin.tenant_id)
+    now, unroutable = database_now(session), count_unroutable(session, admin)
+    alerts = load_alerts(TenantState(session, admin, now, depths, unroutable, only_due=True))
+    problems = dict.fromkeys(problem for alert in alerts for problem in alert.list_problems())
+    names = display_names(session, admin.tenant_id, (each.named_id for each in problems))
     return [
-        Item(label, id_, names.get(named or ""), is_due) for label, (id_, named), is_due in problems
+        Item(p.label, p.id, names.get(p.named_id or ""), p.is_due, p.is_covered, p.topic)
+        for p in problems
     ]

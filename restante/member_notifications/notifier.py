@@ -132,6 +132,7 @@ class MemberNotifier:
         items = list_question_items(session, member, now) + alerts
         history = ItemHistory.parse(channel.history)
         not_due = {item.key for item in items if not item.is_due}
+        history.cover({item.key for item in items if item.is_covered})
         is_ready = history.observe({item.key for item in items}, to_unix_time(now), not_due)
         is_ready = is_ready and not get_member(session, member.id).is_locked_out
         channel.history = orjson.dumps(history)

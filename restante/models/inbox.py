@@ -99,6 +99,11 @@ class InboxEvent(Model):
     ordering_gap: Mapped[int | None] = mapped_column(Number)
     """The positions just before this one that were not completed when it became the head, if any.
     """
+    waiting_since: Mapped[datetime | None]
+    """The time from which the event can become overdue, if that is later than available_at.
+
+    It is the end of a delay that the handler chose, an answer, a redrive or a progress report.
+    """
 
     __table_args__ = (
         CheckConstraint("state BETWEEN 1 AND 8", name="state"),
@@ -448,7 +453,7 @@ class Presence(Model):
 
 
 class RefusalCause(StrEnum):
-    """Why the server has refused an agent. Each cause has its own remedy."""
+    """Why the server has refused an agent or a service. Each cause has its own remedy."""
 
     REVOKED_SECRET = auto()
     REVOKED_KEY = auto()
@@ -462,7 +467,10 @@ class RefusalCause(StrEnum):
 
 
 class AgentRefusal(Model):
-    """The last time that the server refused an agent. A later `Presence.polled_at` ends it."""
+    """The last time that the server refused an agent or a service.
+
+    A later `ended_at` ends it, and so does an agent's later `Presence.polled_at`.
+    """
 
     __tablename__ = "restante_agent_refusal"
 
@@ -472,9 +480,11 @@ class AgentRefusal(Model):
     cause: Mapped[RefusalCause] = mapped_column(enum_text(RefusalCause, 24))
     detail: Mapped[str] = mapped_column(String(500))
     """The missing scopes or the server's error, or an empty string. It can quote the request."""
+    ended_at: Mapped[datetime | None]
+    """The last time that a successful request or a grant removed the cause."""
 
     __table_args__ = (
-        # Lists a tenant's refused agents.
+        # Lists a tenant's refused clients.
         Index(None, "tenant_id"),
     )
 

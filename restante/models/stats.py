@@ -23,6 +23,7 @@ COUNTER_COLUMNS = (
     "lease_expirations",
     "newly_quarantined",
     "webhook_errors",
+    "expired",
 )
 """The columns that every process adds to. `stats.counters.ActivityCounts` describes them."""
 LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))
@@ -50,6 +51,7 @@ class HistoryColumns:
     lease_expirations: Mapped[Count]
     newly_quarantined: Mapped[Count]
     webhook_errors: Mapped[Count]
+    expired: Mapped[Count] = mapped_column(sort_order=2)
 
 
 class Sample(Model):
@@ -113,6 +115,8 @@ class InboxHistory(HistoryColumns, Model):
     __table_args__ = (
         # Finds rows to prune.
         Index(None, "expires_at"),
+        # Finds the inboxes in which events have expired.
+        Index(None, "span_seconds", "expired"),
     )
 
 

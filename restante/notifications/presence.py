@@ -1,7 +1,7 @@
 """Record when agents and services were last seen, and when they were last refused.
 
 Requests only add to a buffer. A background job writes it, as a best effort. A refusal lasts until a
-later claim, and different processes may write the two in any order, so both keep their exact times.
+later success, and different processes may write the two in any order, so both keep their exact times.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from sqlalchemy.dialects import mysql, sqlite
 from sqlalchemy.orm import Session
 
 from restante.ids import is_self_test
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import AgentRefusal, Presence, RefusalCause
 from restante.models.types import Instant
 from restante.storage.clock import database_now
@@ -32,6 +32,13 @@ MAX_ROWS = 250
 SLEEP_GAP = timedelta(minutes=12)
 """An agent without a request for this long has slept. An idle one reopens its stream every 10 minutes."""
 MAX_REFUSAL_CHARACTERS = 500
+CREDENTIAL_CAUSES = (
+    RefusalCause.REVOKED_SECRET,
+    RefusalCause.REVOKED_KEY,
+    RefusalCause.REVOKED_TOKEN,
+    RefusalCause.ENDED_LOGIN,
+    RefusalCause.ASSERTION,
+)
 
 T = TypeVar("T")
 
@@ -51,9 +58,9 @@ class RefusedPublish(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Why the server has refused an agent. `detail` is as in `AgentRefusal`."""
+    """Why the server has refused an agent or a service. `detail` is as in `AgentRefusal`."""
 
-    agent_id: bytes
+    client_id: bytes
     cause: RefusalCause
     detail: str = ""
 
@@ -82,6 +89,7 @@ class PresenceBuffer:
         self._lock = threading.Lock()
         self._seen = _Throttle[Activity]()
         self._claims = _Throttle[float]()
+        self._successes = _Throttle[float]()
         self._refusals = _Throttle[tuple[Refusal, float]]()
         self._refused_publishes: dict[bytes, RefusedPublish] = {}
 
@@ -101,12 +109,19 @@ class PresenceBuffer:
             self._claims.pending[agent_id] = time.monotonic()
             self._refusals.pending.pop(agent_id, None)
 
-    def record_refusal(self, refusal: Refusal) -> None:
-        """Record that the server has refused an agent, in place of any earlier refusal."""
-        if is_self_test(refusal.agent_id):
+    def record_success(self, client_id: bytes) -> None:
+        """Record any other successful request. `write_successes` says which refusals it ends."""
+        if is_self_test(client_id):
             return
         with self._lock:
-            self._refusals.pending[refusal.agent_id] = refusal, time.monotonic()
+            self._successes.pending[client_id] = time.monotonic()
+
+    def record_refusal(self, refusal: Refusal) -> None:
+        """Record that the server has refused a client, in place of any earlier refusal."""
+        if is_self_test(refusal.client_id):
+            return
+        with self._lock:
+            self._refusals.pending[refusal.client_id] = refusal, time.monotonic()
 
     def record_refused_publish(self, service_id: bytes, key: str, error: str) -> None:
         """Record a service's refused publish, in place of any earlier one."""
@@ -127,8 +142,13 @@ class PresenceBuffer:
         with self._lock:
             return self._claims.take(self._clock())
 
+    def take_successes(self) -> dict[bytes, float]:
+        """Return the monotonic time of each client's last successful request that was no claim."""
+        with self._lock:
+            return self._successes.take(self._clock())
+
     def take_refusals(self) -> dict[Refusal, float]:
-        """Return the agents' last refusals with their monotonic times."""
+        """Return the clients' last refusals with their monotonic times."""
         with self._lock:
             return dict(self._refusals.take(self._clock()).values())
 
@@ -167,13 +187,34 @@ def write_claims(session: Session, times: Mapping[bytes, float]) -> None:
 
 
 def write_refusals(session: Session, times: Mapping[Refusal, float]) -> None:
-    """Store refusals with their monotonic times. A refused agent does not count as seen."""
+    """Store refusals with their monotonic times. A refused client does not count as seen."""
     to_datetime = _build_time_converter(session)
     rows = {
-        agent_id: {"refused_at": to_datetime(at), "cause": cause, "detail": _fit_column(detail)}
-        for (agent_id, cause, detail), at in times.items()
+        client_id: {"refused_at": to_datetime(at), "cause": cause, "detail": _fit_column(detail)}
+        for (client_id, cause, detail), at in times.items()
     }
     _upsert_if_later(session, AgentRefusal, rows, "refused_at", "cause", "detail")
+
+
+def write_successes(session: Session, times: Mapping[bytes, float]) -> None:
+    """End the refusals that these clients' requests, at the given monotonic times, have disproved.
+
+    Any success shows that a credential works. An agent's reads are not signed and need another scope,
+    so only a claim ends its other refusals.
+    """
+    if not (client_ids := session.scalars(_ENDED_BY_SUCCESS, {"clients": list(times)}).all()):
+        return
+    to_datetime, ended_at = _build_time_converter(session), AgentRefusal.ended_at
+    for client_id in client_ids:
+        at, own = to_datetime(times[client_id]), AgentRefusal.recipient_id == client_id
+        is_later = ended_at.is_(None) | (ended_at < at)
+        session.execute(update(AgentRefusal).where(own, is_later).values(ended_at=at))
+
+
+def end_scope_refusal(session: Session, client_id: bytes) -> None:
+    """End a client's refusal if its cause was a missing scope."""
+    own = update(AgentRefusal).filter_by(recipient_id=client_id, cause=RefusalCause.SCOPE)
+    session.execute(own.values(ended_at=database_now(session)))
 
 
 def write_refused_publishes(session: Session, refusals: Mapping[bytes, RefusedPublish]) -> None:
@@ -232,6 +273,13 @@ def _build_upsert(
     return insert.on_duplicate_key_update(list_updates(insert.inserted))
 
 
+_ENDED_BY_SUCCESS = (
+    select(AgentRefusal.recipient_id)
+    .join(Client, Client.principal_id == AgentRefusal.recipient_id)
+    .where(AgentRefusal.recipient_id.in_(bindparam("clients", expanding=True)))
+    .where(AgentRefusal.cause.in_(CREDENTIAL_CAUSES) | (Client.kind == PrincipalKind.SERVICE))
+    .order_by(AgentRefusal.recipient_id)
+)
 _NOW, _LAST = bindparam("now", type_=Instant), Presence.last_seen_at
 _UPDATE = (
     update(Presence)

@@ -59,6 +59,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     MemberSession.seen_at: 0,
     MemberSession.sudo_at: 0,
     OutboxReport.running_at: 0,
+    AgentRefusal.ended_at: 0,
     AgentRefusal.refused_at: 0,
     Presence.last_seen_at: 0,
     Presence.polled_at: 0,

@@ -26,6 +26,7 @@ from restante.notifications.presence import (
     write_presence,
     write_refusals,
     write_refused_publishes,
+    write_successes,
 )
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import epochs
@@ -191,6 +192,8 @@ def save_presence(job: Job, presence: PresenceBuffer) -> JobResult:
         job.database.run(partial(write_claims, times=claims))
     if refusals := presence.take_refusals():
         job.database.run(partial(write_refusals, times=refusals))
+    if successes := presence.take_successes():
+        job.database.run(partial(write_successes, times=successes))
     if publishes := presence.take_refused_publishes():
         job.database.run(partial(write_refused_publishes, refusals=publishes))
     return {"seen": len(seen)}

@@ -116,7 +116,9 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
 
 def _make_history_job(database: Database, counters: CounterBuffer) -> Job:
     save = partial(stats.save_history, counters=counters)
-    return Job(database, "history", SLOT_SECONDS, save, runs_at_stop=True)
+    job = Job(database, "history", SLOT_SECONDS, save, runs_at_stop=True)
+    counters.on_expiry = job.wake
+    return job
 
 
 def _make_metrics_job(database: Database, updater: stats.MetricsUpdater) -> Job:

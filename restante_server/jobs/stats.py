@@ -21,6 +21,9 @@ from restante.ids import Prefix, encode_id
 from restante.inbox.state.timers import oldest_due
 from restante.notifications.notify import record_change
 from restante.notifications.tailer import load_last_id
+from restante.reporting.inboxes.findings import InboxSet
+from restante.reporting.inboxes.queues import list_notable_queues
+from restante.reporting.inboxes.symptoms import find_symptoms
 from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import ActivityCounts, CounterBuffer, CounterKey, add_counts
@@ -95,6 +98,7 @@ def _write_totals(
     tenant_ids = list_sampled_tenants(session)
     inboxes = [depth for depth in inboxes if depth.tenant_id in tenant_ids]
     values = _compute_sample(inboxes, now, oldest_due(session))
+    values |= _count_symptoms(InboxSet(session, now, inboxes))
     samples.write_samples(session, slot, values)
     write_tenant_depths(session, now, tenant_ids, inboxes)
     return {"samples": len(values), "tenants": len(tenant_ids)}
@@ -116,6 +120,15 @@ def _compute_sample(
     values[GLOBAL_SCOPE, Measure.OLDEST_PENDING_AGE] = _age_seconds(oldest, now)
     values[GLOBAL_SCOPE, Measure.OLDEST_TIMER_AGE] = _age_seconds(oldest_timer, now)
     return values
+
+
+def _count_symptoms(inboxes: InboxSet) -> samples.SampleValues:
+    """Count the inboxes that have each symptom. A count of zero is not stored."""
+    measures = (
+        Measure(f"{finding.trouble}_urgent" if finding.is_due() else finding.trouble)
+        for finding in find_symptoms(inboxes, list_notable_queues(inboxes))
+    )
+    return {(GLOBAL_SCOPE, measure): count for measure, count in Counter(measures).items()}
 
 
 def _age_seconds(since: datetime | None, now: datetime) -> float:

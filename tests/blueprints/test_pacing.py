@@ -21,7 +21,6 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.reading import presence
 from restante.models.inbox import Inbox
 from restante.quarantine.selection import select_by_ids
-from restante.reporting.alerts import alerts
 from restante.reporting.inboxes import overviews
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage.group_commit import MAX_GROUP_SIZE
@@ -243,7 +242,7 @@ def test_page_reads_the_backlog_once(
     for added in (1, 500):
         agent.post("events", {"events": [build_event(agent, {})] * added})
         hundred_instructions.reset_mock()
-        with patch.object(alerts, "MAX_INBOXES", deepest):
+        with patch("blueprints.console.overview.MAX_BACKLOGS", deepest):
             assert browser.get(path).status_code == 200
         pages.append(hundred_instructions.call_count)
         hundred_instructions.reset_mock()

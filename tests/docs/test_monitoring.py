@@ -75,6 +75,7 @@ def test_expressions_use_existing_labels(expression: str) -> None:
         "attempts_failed_total": {"cause"},
         "stale_settles_total": {"verb", "reason"},
         "quarantined_total": {"reason"},
+        "inboxes_with_symptom": {"symptom", "urgent"},
         "callback_attempts_total": {"outcome"},
         "source_deliveries_total": {"outcome"},
         "deadlock_retries_total": {"statement"},

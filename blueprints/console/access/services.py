@@ -24,6 +24,8 @@ from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scopes
 from restante.reporting.alerts.outboxes import dismiss_report, list_reports
+from restante.reporting.inboxes.refusals import CurrentRefusal, list_refused_services
+from restante.storage.clock import database_now
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("services", __name__)
@@ -50,6 +52,7 @@ def index(session: Session) -> str:
     return render_template(
         "console/access/services.html",
         page=page,
+        refusals=_load_refusals(session),
         name_part=name_part,
         selected_status=status,
         statuses=list(ClientStatus),
@@ -148,6 +151,12 @@ def dismiss_outbox(session: Session, service_id: str) -> Response:
     return redirect(url_for("console.overview.index"), 303)
 
 
+def _load_refusals(session: Session) -> dict[bytes, CurrentRefusal]:
+    """Return why the server refuses services of the tenant, by their ids."""
+    refused = list_refused_services(session, current_user.admin.tenant_id, database_now(session))
+    return {item.client.id: item.refusal for item in refused}
+
+
 def _change_status(session: Session, service_id: str, status: ClientStatus) -> Response:
     changed = set_status(session, current_user.admin, SERVICE, service_id, status)
     return redirect(url_for(".show", service_id=changed.public_id), 303)
@@ -174,6 +183,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
         error=error,
         service=service,
         editor=load_editor(session, SERVICE, get_grants(session, service.id)),
+        refusal=_load_refusals(session).get(service.id),
         outboxes=list_reports(session, admin, service),
         credentials=page.items,
         can_add_secret=len(secrets) < credentials.MAX_SECRETS,

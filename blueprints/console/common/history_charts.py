@@ -167,6 +167,7 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
         counted("Expired leases", "scheduled", attrgetter("lease_expirations")),
         counted("Callback errors", "webhook", attrgetter("webhook_errors")),
         counted("Quarantined", "quarantined", attrgetter("newly_quarantined")),
+        counted("Expired events", "pending", attrgetter("expired")),
     ]
     age = [sampled("Age", "pending", "oldest_pending_seconds")]
     latency = [

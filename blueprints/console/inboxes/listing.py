@@ -26,9 +26,10 @@ from restante.lifecycle import Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
-from restante.reporting.events.event_labels import load_labels
+from restante.reporting.events.event_labels import list_failed_ids, load_labels
 from restante.reporting.inboxes import inbox_events, overviews
-from restante.reporting.inboxes.inbox_problems import load_problems
+from restante.reporting.inboxes.diagnosis import diagnose_inboxes
+from restante.reporting.inboxes.inbox_notes import load_notes
 from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.inboxes.wait_details import load_details
 from restante.reporting.inboxes.waits import list_waits
@@ -75,6 +76,7 @@ def index(session: Session) -> str:
         "console/inboxes/list.html",
         inboxes=page.items,
         waits=list_waits(session, current_user.admin.tenant_id, page.items),
+        explanations=diagnose_inboxes(session, current_user.admin, page.items),
         page_token=page.next_token,
         query=query,
         columns=COLUMNS,
@@ -106,6 +108,8 @@ def show(session: Session, agent_id: str) -> Response:
         **forms.paging(EVENTS_PER_PAGE),
     )
     waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
+    explanation = diagnose_inboxes(session, admin, [inbox]).get(inbox.agent.id)
+    overdue = explanation and explanation.wait
     event_ids = [row.event_id for row in rows]
     return render_agent_page(
         session,
@@ -115,13 +119,15 @@ def show(session: Session, agent_id: str) -> Response:
         state=state,
         order=order,
         counts={**inbox.counts, **inbox_events.count_finished(session, inbox.agent)},
-        labels=load_labels(session, admin, event_ids),
+        labels=load_labels(session, admin, event_ids, failed_ids=list_failed_ids(rows)),
         projects=load_slugs(session),
         costs=list_costs(session, inbox.agent.id),
         rows=rows,
         page_token=token,
         retrying=retrying,
-        problems=load_problems(session, admin, inbox),
+        explanation=explanation,
+        overdue_wait=overdue and load_details(session, admin.tenant_id, overdue),
+        notes=load_notes(session, admin, inbox),
         waits=[load_details(session, admin.tenant_id, wait) for wait in waits],
         failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
     )

@@ -11,7 +11,7 @@ from datetime import datetime
 from enum import StrEnum
 from itertools import dropwhile, takewhile
 
-from sqlalchemy import select, union_all
+from sqlalchemy import ColumnElement, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -136,33 +136,26 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     return found
 
 
-@dataclass(frozen=True, slots=True)
-class UnhealthyCallbacks:
-    """Up to `limit` callbacks of each kind that needs attention, oldest first.
-
-    Attributes:
-        failing: Active callbacks whose endpoint or last challenge failed.
-        challenge_failed: Callbacks that cannot be approved, because their challenge failed.
-    """
-
-    failing: Sequence[Health]
-    challenge_failed: Sequence[Health]
-    limit: int
-
-
-def list_unhealthy(session: Session, admin: AdminCaller, *, limit: int = 20) -> UnhealthyCallbacks:
-    """Return the callbacks that need attention, except those of agents that are not active."""
-
-    def load(hooks: Sequence[Callback]) -> list[Health]:
-        conditions = (Condition.FAILING, Condition.CHALLENGE_FAILED)
-        found = load_health(session, admin, hooks)
-        return [health for health in found if health.condition in conditions]
-
-    return UnhealthyCallbacks(
-        load(list_for_alert(session, admin, limit=limit)),
-        load(list_for_alert(session, admin, limit=limit, status=CallbackStatus.CHALLENGE_FAILED)),
-        limit,
+def list_agents_with_failing_callback(
+    session: Session, condition: ColumnElement[bool]
+) -> list[bytes]:
+    """Return the agents of those callbacks that meet a condition and whose endpoint is failing."""
+    latest = _LATEST_ATTEMPTS.with_only_columns(CallbackAttempt.outcome).limit(1)
+    latest = latest.where(CallbackAttempt.callback_id == Callback.callback_id)
+    query = select(Callback.agent_id, Callback.circuit, latest.scalar_subquery()).where(
+        condition, Callback.status == CallbackStatus.ACTIVE, Callback.failures > 0
     )
+    rows = session.execute(query.order_by(Callback.failing_since))
+    return list(
+        dict.fromkeys(id_ for id_, circuit, outcome in rows if _is_failing(circuit, outcome))
+    )
+
+
+def list_failed_challenges(session: Session, admin: AdminCaller, *, limit: int) -> list[Health]:
+    """Return the callbacks of active agents that cannot be approved, because their challenge failed."""
+    hooks = list_for_alert(session, admin, limit=limit, status=CallbackStatus.CHALLENGE_FAILED)
+    found = load_health(session, admin, hooks)
+    return [health for health in found if health.condition is Condition.CHALLENGE_FAILED]
 
 
 _LATEST_ATTEMPTS = (
@@ -224,13 +217,20 @@ def _classify(
     return obstacle or _classify_active(hook, next(iter(recent), None), now)
 
 
+def _is_failing(circuit: Circuit, latest: DeliveryOutcome | None) -> bool:
+    """Return whether the endpoint is to blame for the wait of a callback that has `failures`."""
+    has_recovered = circuit is Circuit.HALF_OPEN and (latest is None or latest.is_success)
+    return circuit is Circuit.OPEN or not (latest is DeliveryOutcome.USES_ATTEMPT or has_recovered)
+
+
 def _classify_active(hook: Callback, latest: DeliveryAttempt | None, now: datetime) -> Condition:
-    used_attempt = latest is not None and latest.outcome is DeliveryOutcome.USES_ATTEMPT
-    has_recovered = hook.circuit is Circuit.HALF_OPEN and (latest is None or latest.succeeded)
-    if hook.is_paused or (hook.failures and not used_attempt and not has_recovered):
+    outcome = latest.outcome if latest else None
+    if (hook.failures or hook.is_paused) and _is_failing(hook.circuit, outcome):
         return Condition.FAILING
     if latest is not None and not latest.succeeded:
-        return Condition.EVENT_FAILED if used_attempt else Condition.RESUMED
+        return (
+            Condition.EVENT_FAILED if outcome is DeliveryOutcome.USES_ATTEMPT else Condition.RESUMED
+        )
     if latest is not None:
         return Condition.HEALTHY
     # The attempts may have been pruned.

@@ -25,7 +25,7 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
-from restante.lifecycle import EventRow
+from restante.lifecycle import ClaimEnd, EventRow, State
 from restante.models.inbox import (
     ArchivedEvent,
     EventContent,
@@ -116,6 +116,12 @@ def join_content(query: AnySelect) -> AnySelect:
 
 IS_LISTED = is_listed(InboxEvent.__table__)
 PRIMARY_KEY = (InboxEvent.recipient_id, InboxEvent.sequence_number)
+AWAITS_ANSWER = (InboxEvent.state == State.DELAYED.value) & (
+    InboxEvent.claim_ended_by == ClaimEnd.ASKED.value
+)
+"""`lifecycle.awaits_answer` as SQL."""
+HAS_FAILED = (InboxEvent.attempts > 0) & ~AWAITS_ANSWER
+"""A pending event that meets this condition is waiting for a retry."""
 
 
 def replace_envelope(session: Session, event: EventPosition, envelope: bytes) -> None:

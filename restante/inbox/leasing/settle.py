@@ -288,7 +288,7 @@ def _settle_batch(
         if settlement.run is not None and not error:
             runs.append(ClaimReport(row.event_id, settlement.claim_generation, settlement.run))
     if renewals:
-        _write_renewals(session, renewals)
+        _write_renewals(session, renewals, now)
     if runs:
         save_runs(session, runs)
     keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)
@@ -327,9 +327,10 @@ def _decide(
     if error is not None:
         if shortest := timedelta(seconds=settlement.min_delay_seconds):
             not_before = now + max(choose_delay(row, Trigger.FAIL), shortest)
-        return transitions.decide(
+        change = transitions.decide(
             row, Trigger.FAIL, now, not_before=not_before, failure=error, note=error.code
         )
+        return not_null(change)._replace(is_postponed=bool(delay))
     if settlement.outage or settlement.outage_error:
         change = transitions.decide(
             row, Trigger.RELEASE, now, not_before=not_before, failure=settlement.outage_error
@@ -341,7 +342,9 @@ def _decide(
     change = transitions.decide(
         row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit
     )
-    return not_null(change)._replace(consumer_exited=settlement.consumer_exited)
+    return not_null(change)._replace(
+        consumer_exited=settlement.consumer_exited, is_postponed=bool(delay)
+    )
 
 
 def _decide_ask(row: LockedEvent, question_id: bytes | None, now: datetime) -> Change:
@@ -462,8 +465,12 @@ def _decide_renewal(
     return _Renewal(row, lease_end, settlement.progress)
 
 
-def _write_renewals(session: Session, renewals: Sequence[_Renewal]) -> None:
-    _RENEW.defer(session, [(rows.primary_key(r.row), (r.lease_end,)) for r in renewals])
+def _write_renewals(session: Session, renewals: Sequence[_Renewal], now: datetime) -> None:
+    values = [
+        (rows.primary_key(row), (lease_end, row.waiting_since if progress is None else now))
+        for row, lease_end, progress in renewals
+    ]
+    _RENEW.defer(session, values)
     indexes.move_entries(session, [(r.row, r.row.state, r.lease_end) for r in renewals])
     reported = [renewal for renewal in renewals if renewal.progress is not None]
     _SAVE_PROGRESS.defer(session, [(rows.primary_key(r.row), (r.progress,)) for r in reported])
@@ -506,6 +513,8 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
 
 
-_RENEW = BulkUpdate(InboxEvent, "claim_expires_at", due_at=bindparam("claim_expires_at"))
+_RENEW = BulkUpdate(
+    InboxEvent, "claim_expires_at", "waiting_since", due_at=bindparam("claim_expires_at")
+)
 _ABANDON = BulkUpdate(InboxEvent, "attempts", consumer=ABANDONED_BY)
 _SAVE_PROGRESS = BulkUpdate(EventContent, "progress")

@@ -3,5 +3,5 @@
 - For an agent: `summary` says whether there is work to claim, `read` returns events, and
   `event_counts` counts them by status.
 - For a producer: `receipts`, `presence` and `directory`.
-- For an operator: `event_chain`, `stuck_events` and `readiness`.
+- For an operator: `event_chain` and `readiness`.
 """

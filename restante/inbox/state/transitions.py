@@ -95,6 +95,7 @@ class Change(NamedTuple):
         is_provisional: The lease has lapsed, and its holder has said that it will resume.
         question_id: The question that the event starts to wait for.
         consumer_exited: This is a release of all leases of a consumer.
+        is_postponed: The handler chose `not_before`, so the event is not overdue meanwhile.
     """
 
     row: EventRow
@@ -114,6 +115,7 @@ class Change(NamedTuple):
     is_provisional: bool = False
     question_id: bytes | None = None
     consumer_exited: bool = False
+    is_postponed: bool = False
 
     @property
     def row_with_content(self) -> LockedEvent | None:
@@ -347,6 +349,7 @@ class _UnsettledColumns(NamedTuple):
     state: State
     due_at: datetime | None
     not_before: datetime | None
+    waiting_since: datetime | None
     expires_at: datetime | None
     attempts: int
     releases: int
@@ -375,6 +378,7 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
         state=change.state,
         due_at=change.due_at,
         not_before=change.not_before,
+        waiting_since=_find_waiting_since(change, now),
         expires_at=row.expires_at,
         attempts=row.attempts,
         releases=row.releases,
@@ -397,8 +401,6 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     if trigger is Trigger.RELEASE:
         releases = 0 if change.not_before or change.is_outage else row.releases + 1
         return columns._replace(attempts=earlier_attempts, releases=releases)
-    if trigger is Trigger.ANSWER:  # The agent is not to blame for the time until now.
-        return columns._replace(not_before=now)
     if trigger is Trigger.ASK:
         return columns._replace(attempts=earlier_attempts, releases=0, asks=row.asks + 1)
     if trigger is Trigger.REOPEN:  # The next answer is newer than any redrive.
@@ -406,6 +408,16 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     if trigger is Trigger.REVOKE:
         return columns._replace(attempts=earlier_attempts)
     return columns
+
+
+def _find_waiting_since(change: Change, now: datetime) -> datetime | None:
+    """Return the event's new `waiting_since`. A failure leaves it as it is."""
+    if change.is_postponed and change.not_before:
+        return change.not_before
+    if change.trigger in (Trigger.ANSWER, Trigger.REDRIVE):
+        return now
+    earlier = change.row.waiting_since
+    return earlier and min(earlier, now)  # A member can end a delay early.
 
 
 def _replace_payloads(session: Session, changes: Sequence[Change]) -> None:
@@ -574,6 +586,9 @@ def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -
     groups: dict[tuple[bytes, bytes, Trigger], list[EventRow]] = defaultdict(list)
     for change in changes:
         groups[change.row.recipient_id, change.row.project_id, change.trigger].append(change.row)
+    for expired in _in_state(changes, State.EXPIRED):
+        source = MetricSource(expired.row.recipient_id, expired.row.project_id, now)
+        record_metric(session, EngineMetric.EXPIRED, source=source)
     for (recipient_id, project_id, trigger), events in groups.items():
         _record_metrics(session, trigger, events, MetricSource(recipient_id, project_id, now))
         if trigger in (Trigger.REDRIVE, Trigger.RESUME):

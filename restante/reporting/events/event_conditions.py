@@ -10,13 +10,11 @@ from sqlalchemy import ColumnElement, Table, case, select
 from restante.inbox.events.envelope import has_field
 from restante.inbox.events.indexes import is_event_of
 from restante.inbox.events.publication import hash_key
+from restante.inbox.events.rows import HAS_FAILED
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.models.inbox import EventContent, EventFailure, InboxEvent, ScheduledEvent
 from restante.storage.text import equals_text
-
-HAS_FAILED = InboxEvent.attempts > 0
-"""A pending event that meets this condition is waiting for a retry."""
 
 
 class EventKey(NamedTuple):

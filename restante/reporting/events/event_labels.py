@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 import orjson
 from sqlalchemy import select
@@ -11,13 +12,14 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
-from restante.ids import Prefix, decode_id
+from restante.ids import Prefix, decode_id, parse_id
+from restante.inbox.events.failures import load_last_failures
 from restante.inbox.events.lookup import iter_envelopes
 from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.inbox.events.runs import ClaimReport, load_runs
 from restante.inbox.events.timeline import TimelineKind
 from restante.inbox.events.titles import name_event
-from restante.lifecycle import SUPERSEDED
+from restante.lifecycle import SUPERSEDED, Status
 from restante.models.inbox import EventContent, EventHistory, InboxEvent
 
 # `listen --confirm` completes an event with this result if the person declines.
@@ -36,12 +38,25 @@ class EventLabel:
     run: ClaimReport | None = None
     is_superseded: bool = False
     is_declined: bool = False
+    error: Mapping[str, Any] | None = None
+
+
+def list_failed_ids(events: Iterable[Any]) -> list[str]:
+    """Return the public ids of those listed events that are pending after a failed attempt."""
+    return [each.event_id for each in events if each.status is Status.PENDING and each.attempts]
 
 
 def load_labels(
-    session: Session, admin: AdminCaller, event_ids: Iterable[str]
+    session: Session,
+    admin: AdminCaller,
+    event_ids: Iterable[str],
+    *,
+    failed_ids: Iterable[str] = (),
 ) -> dict[str, EventLabel]:
-    """Return a label for each public id. The caller has already found the events in the tenant."""
+    """Return a label for each public id. The caller has already found the events in the tenant.
+
+    The labels of `failed_ids`, which must be among `event_ids`, also get the last error.
+    """
     labels = {event_id: EventLabel() for event_id in event_ids}
     by_id = {raw: labels[text] for text in labels if (raw := decode_id(Prefix.EVENT, text))}
     if not (ids := sorted(by_id)):
@@ -61,4 +76,7 @@ def load_labels(
     superseded = select(key).filter_by(kind=TimelineKind.CANCELLED, reason=SUPERSEDED)
     for event_id in session.scalars(superseded.where(key.in_(ids))):
         by_id[event_id].is_superseded = True
+    if failed := [parse_id(Prefix.EVENT, public_id) for public_id in failed_ids]:
+        for event_id, failure in load_last_failures(session, failed).items():
+            by_id[event_id].error = failure.error
     return labels

@@ -6,6 +6,7 @@ tenant's unfinished events, and the page then uses those counts.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -42,7 +43,7 @@ from restante.inbox.state.capacity import select_inbox_limit
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
-from restante.models.callbacks import Callback, CallbackMode
+from restante.models.callbacks import Callback
 from restante.models.inbox import (
     AgentRefusal,
     Inbox,
@@ -51,14 +52,23 @@ from restante.models.inbox import (
     LeaseEntry,
     Presence,
     QueueEntry,
-    RefusalCause,
     ScheduledEvent,
 )
 from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT, NODE_TIMEOUT
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.reporting.stats.depths import InboxDepth, PendingGroup, measure_tenant
+from restante.reporting.inboxes.refusals import (
+    REFUSAL_IS_CURRENT,
+    CurrentRefusal,
+    select_delivered_at,
+)
+from restante.reporting.stats.depths import (
+    FIRST_EVENT_COLUMNS,
+    InboxDepth,
+    PendingGroup,
+    measure_tenant,
+)
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import select_count
@@ -70,17 +80,6 @@ ONLINE_WINDOW = timedelta(seconds=90)
 
 The API's presence waits longer, because it also decides where work is routed.
 """
-IDLE_REFUSAL_LIFETIME = timedelta(days=1)
-"""How long a refusal is shown while no event waits. An agent that only publishes never ends one."""
-
-
-@dataclass(frozen=True, slots=True)
-class CurrentRefusal:
-    """A refusal after which the agent has not claimed. The fields are those of `AgentRefusal`."""
-
-    refused_at: datetime
-    cause: RefusalCause
-    detail: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +104,7 @@ class InboxOverview:
         outage: The outage that holds up the events, unless the agent is paused or not active.
         refusal: Why the server refuses the agent, unless the agent is not active.
         last_seen_at: The agent's last request, or the last event that its callback has accepted.
+        depth: The exact counts by project, if they were measured anyway.
     """
 
     agent: Client
@@ -117,6 +117,7 @@ class InboxOverview:
     outage: Outage | None
     refusal: CurrentRefusal | None
     last_seen_at: datetime | None
+    depth: InboxDepth | None = None
 
     def can_claim(self, now: datetime) -> bool:
         """Return whether the agent is online, and is not paused, disabled, refused or in an outage."""
@@ -157,11 +158,11 @@ def load_overviews(
     """
     shared = {"alive": now - NODE_TIMEOUT, "limit": INBOX_COUNT_CAP + 1}
     values = [shared | {"recipient": agent.id} for agent in agents]
+    measured = {depth.recipient_id: depth for depth in depths or ()}
     if depths is None:
         pending = _load_first_pending(session, values)
     else:
-        measured = {depth.recipient_id: depth.pending_groups for depth in depths}
-        pending = [measured.get(agent.id, ()) for agent in agents]
+        pending = [measured[a.id].pending_groups if a.id in measured else () for a in agents]
     overviews, found = [], _OVERVIEW.rows_for_each(session, values)
     for agent, (row,), groups in zip(agents, found, pending, strict=True):
         overview = _build_overview(agent, row, groups, now)
@@ -170,8 +171,17 @@ def load_overviews(
             projects = list(load_projects(session, row.tenant_id).values())
             oldest_at = oldest_pending_at(session, agent.id, projects)
             overview = replace(overview, oldest_pending_at=oldest_at)
-        overviews.append(overview)
+        overviews.append(replace(overview, depth=measured.get(agent.id)))
     return overviews
+
+
+def load_deepest(
+    session: Session, tenant_id: bytes, depths: Sequence[InboxDepth], now: datetime, *, limit: int
+) -> list[InboxOverview]:
+    """Return the overviews of those of a tenant's inboxes that have the most pending events."""
+    deepest = heapq.nsmallest(limit, depths, key=lambda d: (-d.total.pending, d.recipient_id))
+    agents = load_agents(session, tenant_id, [depth.recipient_id for depth in deepest])
+    return load_overviews(session, agents, now, deepest)
 
 
 def _load_first_pending(session: Session, values: Sequence[Values]) -> list[Sequence[PendingGroup]]:
@@ -214,31 +224,8 @@ def _find_refusal(
 ) -> CurrentRefusal | None:
     if row.refused_at is None or agent.status is not ClientStatus.ACTIVE:
         return None
-    if not has_work and now - row.refused_at > IDLE_REFUSAL_LIFETIME:
-        return None
-    return CurrentRefusal(row.refused_at, row.cause, row.detail)
-
-
-def list_refused_ids(session: Session, tenant_id: bytes) -> set[bytes]:
-    """Return the ids of a tenant's active agents that have not claimed since they were refused."""
-    query = (
-        select(AgentRefusal.recipient_id)
-        .filter_by(tenant_id=tenant_id)
-        .join(Client, Client.principal_id == AgentRefusal.recipient_id)
-    )
-    return set(
-        session.scalars(query.where(Client.status == ClientStatus.ACTIVE, _REFUSAL_IS_CURRENT))
-    )
-
-
-def _select_delivered_at(agent_id: Any) -> ColumnElement[Any]:
-    """Select when a callback of the agent last accepted an event, which the server claimed for it."""
-    return (
-        select(func.max(Callback.delivered_at))
-        .where(Callback.agent_id == agent_id, Callback.mode == CallbackMode.DELIVER)
-        .correlate_except(Callback)
-        .scalar_subquery()
-    )
+    refusal = CurrentRefusal(row.refused_at, row.cause, row.detail)
+    return refusal if has_work or refusal.is_recent(now) else None
 
 
 def _select_streams(agent_id: Any, alive_since: Any) -> Select[Any, Any, Any]:
@@ -276,24 +263,10 @@ _GROUPS = (
     .subquery()
 )
 _FIRST_PENDING = RepeatedSelect(
-    select_by_pk(
-        *_GROUPS.c["project_id", "state", "events"], InboxEvent.event_id, InboxEvent.available_at
-    ).outerjoin_from(
+    select_by_pk(*_GROUPS.c["project_id", "state", "events"], *FIRST_EVENT_COLUMNS).outerjoin_from(
         _GROUPS,
         InboxEvent,
         (InboxEvent.recipient_id == _RECIPIENT) & (InboxEvent.sequence_number == _GROUPS.c.number),
-    )
-)
-_POLLED_AT = (
-    select(Presence.polled_at)
-    .where(Presence.recipient_id == AgentRefusal.recipient_id)
-    .correlate_except(Presence)
-    .scalar_subquery()
-)
-_REFUSAL_IS_CURRENT = and_(
-    *(
-        AgentRefusal.refused_at >= func.coalesce(claimed_at, AgentRefusal.refused_at)
-        for claimed_at in (_POLLED_AT, _select_delivered_at(AgentRefusal.recipient_id))
     )
 )
 _OVERVIEW = RepeatedSelect(
@@ -302,10 +275,10 @@ _OVERVIEW = RepeatedSelect(
         InboxOutage.started_at,
         InboxOutage.reported_at,
         InboxOutage.reason,
-        case((_REFUSAL_IS_CURRENT, AgentRefusal.refused_at)).label("refused_at"),
+        case((REFUSAL_IS_CURRENT, AgentRefusal.refused_at)).label("refused_at"),
         AgentRefusal.cause,
         AgentRefusal.detail,
-        _select_delivered_at(_RECIPIENT).label("delivered_at"),
+        select_delivered_at(_RECIPIENT).label("delivered_at"),
         _count(_SCHEDULED.where(ScheduledEvent.due_at.is_not(None))).label("scheduled"),
         _count(select(LeaseEntry.due_at).filter_by(recipient_id=_RECIPIENT)).label("claimed"),
         _count(select_in_states(State.QUARANTINED).where(_IS_INBOX)).label("quarantined"),
@@ -352,10 +325,11 @@ def _is_in_category(category: InboxCategory | None, now: datetime) -> ColumnElem
         case InboxCategory.PAUSED:
             return active & (Client.paused == true())
         case InboxCategory.AWAY | InboxCategory.AWAY_WITH_MAIL:
-            return active & _is_away(now)
+            return active & is_away(now)
 
 
-def _is_away(now: datetime) -> ColumnElement[bool]:
+def is_away(now: datetime) -> ColumnElement[bool]:
+    """Build the condition that an agent is offline, for a query that joins its presence."""
     since = Presence.polled_at
     unseen = or_(since.is_(None), since <= now - ONLINE_WINDOW)
     streams = _select_streams(Client.principal_id, now - NODE_TIMEOUT)
@@ -427,7 +401,7 @@ def list_inboxes(
     if project:
         query = query.where(has_grant([project], list(ScopeAction)))
     if sort_by is InboxSort.SEEN:
-        own, delivered = Presence.last_seen_at, _select_delivered_at(Client.principal_id)
+        own, delivered = Presence.last_seen_at, select_delivered_at(Client.principal_id)
         seen_at = case((own > delivered, own), else_=func.coalesce(delivered, own))
         query = query.order_by(seen_at.is_(None), seen_at if reverse else seen_at.desc())
     query = query.order_by(

@@ -105,7 +105,7 @@ class Wait:
 
     @property
     def since(self) -> datetime:
-        """When the first event became available or got its answer, or when its delay will end."""
+        """When the first event became available, or when its delay will end."""
         return self.first.not_before or self.first.available_at
 
 
@@ -146,9 +146,21 @@ def get_receipt_with_reason(session: Session, producer: Principal, event_id: byt
 def find_wait(session: Session, tenant_id: bytes, event_id: bytes) -> Wait | None:
     """Return why one of a tenant's events waits, or None if it is not scheduled or pending."""
     event = lookup.get_event(session, event_id, StoredRow)
-    (facts,) = _load_facts(session, tenant_id, [load_agent(session, tenant_id, event.recipient_id)])
-    reason = decide_reason(event.row, facts)
-    return None if reason is None else Wait(reason, facts, event.row)
+    agent = load_agent(session, tenant_id, event.recipient_id)
+    return explain_waits(session, tenant_id, [(agent, event.row)])[0]
+
+
+def explain_waits(
+    session: Session, tenant_id: bytes, events: Sequence[tuple[Client, StoredRow]]
+) -> list[Wait | None]:
+    """Return what `find_wait` would for each of some events, which belong to different agents."""
+    found = zip(
+        events, _load_facts(session, tenant_id, [agent for agent, _ in events]), strict=True
+    )
+    return [
+        Wait(reason, facts, row) if (reason := decide_reason(row, facts)) else None
+        for (_, row), facts in found
+    ]
 
 
 def list_waits(

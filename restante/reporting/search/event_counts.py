@@ -16,12 +16,12 @@ from sqlalchemy import Subquery, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
+from restante.inbox.events.rows import HAS_FAILED
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import STATUS_BY_STATE, State, Status
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.events.event_conditions import (
-    HAS_FAILED,
     build_conditions,
     select_effective_state,
 )

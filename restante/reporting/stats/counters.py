@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -36,6 +36,7 @@ _COUNTER_BY_METRIC = {
     EngineMetric.ATTEMPT_FAILED: "failed_attempts",
     EngineMetric.LEASE_EXPIRED: "lease_expirations",
     EngineMetric.QUARANTINED: "newly_quarantined",
+    EngineMetric.EXPIRED: "expired",
     EngineMetric.CALLBACK_TRIED: "webhook_errors",  # It has a source only if it failed.
 }
 
@@ -51,6 +52,7 @@ class ActivityCounts:
         lease_expirations: The failed attempts whose lease expired.
         newly_quarantined: Events that entered quarantine.
         webhook_errors: Failed deliveries of events. Most of them use up no attempt.
+        expired: Events that reached their deadline or the end of their retention.
         latencies: The completed events by the time since their creation. Only tenants store them.
     """
 
@@ -60,6 +62,7 @@ class ActivityCounts:
     lease_expirations: int = 0
     newly_quarantined: int = 0
     webhook_errors: int = 0
+    expired: int = 0
     latencies: list[int] = field(default_factory=lambda: [0] * len(LATENCY_COLUMNS))
 
     def add(self, other: ActivityCounts) -> None:
@@ -93,9 +96,16 @@ class CounterKey(NamedTuple):
 
 
 class CounterBuffer:
-    """A thread-safe buffer of counts that are not yet written."""
+    """A thread-safe buffer of counts that are not yet written.
+
+    Attributes:
+        on_expiry: Called for the first event that expires in each minute. That count raises an
+            alert, so it should be written at once.
+    """
 
     def __init__(self) -> None:
+        self.on_expiry: Callable[[], None] = lambda: None
+        self._expiry_minute: datetime | None = None
         self._lock = threading.Lock()
         self._counts: defaultdict[CounterKey, ActivityCounts] = defaultdict(ActivityCounts)
 
@@ -110,6 +120,9 @@ class CounterBuffer:
                 setattr(counts, name, getattr(counts, name) + (len(durations) or occurrences))
                 for seconds in durations:
                     counts.latencies[bisect_left(LATENCY_BUCKETS_MS, seconds * 1000)] += 1
+                if metric is EngineMetric.EXPIRED and minute != self._expiry_minute:
+                    self._expiry_minute = minute
+                    self.on_expiry()
 
     def drain(self) -> dict[CounterKey, ActivityCounts]:
         """Return the buffered counts and empty the buffer."""

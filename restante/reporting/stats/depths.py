@@ -28,7 +28,7 @@ from sqlalchemy.orm import Session
 
 from restante.ids import not_self_test
 from restante.inbox.events.indexes import SCHEDULED_INDEX_HINT, is_event_of
-from restante.inbox.events.rows import select_by_pk
+from restante.inbox.events.rows import AWAITS_ANSWER, HAS_FAILED, select_by_pk
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State
 from restante.models.accounts import Project, Tenant
 from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent
@@ -73,6 +73,8 @@ class PendingGroup(NamedTuple):
     Attributes:
         first_id: The id of the event with the lowest sequence number.
         oldest_at: When that event became available.
+        first_has_failed: That event is waiting for a retry.
+        first_was_postponed: That event's wait has not counted all the time since `oldest_at`.
     """
 
     project_id: bytes
@@ -80,6 +82,17 @@ class PendingGroup(NamedTuple):
     events: int
     first_id: bytes
     oldest_at: datetime
+    first_has_failed: bool
+    first_was_postponed: bool
+
+
+FIRST_EVENT_COLUMNS = (
+    InboxEvent.event_id,
+    InboxEvent.available_at,
+    HAS_FAILED.label("has_failed"),
+    (InboxEvent.waiting_since.is_not(None) | AWAITS_ANSWER).label("was_postponed"),
+)
+"""The columns for the last four fields of `PendingGroup`."""
 
 
 @dataclass(slots=True)
@@ -136,23 +149,23 @@ def _load_counts(session: Session, inboxes: Any, **values: Any) -> dict[bytes, l
     """Return the rows of `_select_depths` by inbox id."""
     counts = defaultdict[bytes, list[Any]](list)
     query = _select_depths(inboxes, session.connection().dialect.name)
-    for recipient_id, *columns in session.execute(query, values).all():
-        counts[recipient_id].append(columns)
+    for row in session.execute(query, values).all():
+        counts[row[0]].append(row[1:])
     return counts
 
 
 def _build_depth(recipient_id: bytes, tenant_id: bytes, rows: Iterable[Any]) -> InboxDepth:
-    projects, groups = dict[bytes, Depth](), []
-    for project_id, state, events, first_id, oldest_at in rows:
+    """Add up an inbox's rows in lists, which takes half the time of `sum_depths`."""
+    projects, groups = dict[bytes, list[Any]](), []
+    for row in rows:
+        project_id, state, events, _, oldest_at, _, _ = row
+        values = projects.setdefault(project_id, [*EMPTY])
+        values[_FIELD_BY_STATE[state]] += events
         if state in PENDING_STATES:
-            groups.append(PendingGroup(project_id, state, events, first_id, oldest_at))
-            depth = Depth(pending=events, oldest_at=oldest_at)
-        else:
-            depth = Depth(**{STATUS_BY_STATE[state].value: events})
-        if project_id in projects:
-            depth = sum_depths((projects[project_id], depth))
-        projects[project_id] = depth
-    return InboxDepth(recipient_id, tenant_id, projects, groups)
+            groups.append(PendingGroup._make(row))
+            values[-1] = min(oldest_at, values[-1] or oldest_at)
+    depths = {project_id: Depth._make(values) for project_id, values in projects.items()}
+    return InboxDepth(recipient_id, tenant_id, depths, groups)
 
 
 @cache
@@ -166,7 +179,7 @@ def _select_depths(inboxes: ColumnElement[bool], dialect: str) -> AnySelect:
     queued = _select_queued_in_order(inboxes) if dialect == "sqlite" else _select_queued(inboxes)
     parts = union_all(queued, *others).subquery("parts")
     counts = parts.c["recipient_id", "project_id", "state", "events"]
-    return select_by_pk(*counts, InboxEvent.event_id, InboxEvent.available_at).outerjoin_from(
+    return select_by_pk(*counts, *FIRST_EVENT_COLUMNS).outerjoin_from(
         parts, InboxEvent, is_event_of(parts)
     )
 
@@ -246,6 +259,11 @@ def _select_counts(
 
 
 _QUEUED_STATES = (*PENDING_STATES, State.QUARANTINED)
+_FIELD_BY_STATE = {
+    state.value: Depth._fields.index(status)
+    for state, status in STATUS_BY_STATE.items()
+    if status in Depth._fields
+}
 _NEXT_INBOXES = (
     select(Inbox.recipient_id, Inbox.tenant_id)
     .where(Inbox.recipient_id > bindparam("after"), not_self_test(Inbox.recipient_id))

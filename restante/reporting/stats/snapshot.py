@@ -27,16 +27,11 @@ MAX_NOTIFICATIONS = 5_000
 
 @dataclass(slots=True)
 class DepthSnapshot:
-    """The depths by inbox id. They include the changes up to `notification_id`.
-
-    `held` has, by tenant id, the quarter of an hour in which all inboxes were last searched for
-    events that are held back, and the ids of the inboxes that were found.
-    """
+    """The depths by inbox id. They include the changes up to `notification_id`."""
 
     at: datetime | None = None
     notification_id: int = 0
     inboxes: Mapping[bytes, depths.InboxDepth] = field(default_factory=dict)
-    held: dict[bytes, tuple[datetime, set[bytes]]] = field(default_factory=dict)
 
     def list_changed(self, session: Session, now: datetime, last_id: int) -> list[bytes] | None:
         """Return the inboxes that have changed since the snapshot, or None to count them all."""

@@ -191,6 +191,7 @@ _ROWS = st.builds(
     max_attempts=st.integers(1, 100),
     ordering_sequence=st.none() | _NUMBERS,
     ordering_gap=st.none(),
+    waiting_since=st.none(),
     fence_base=st.none() | _NUMBERS,
     available_at=_TIMES,
     not_before=st.none() | _TIMES,

@@ -46,7 +46,7 @@ def test_outages_and_logins_name_only_the_agent(world: World, alice: Caller, bob
     add_login(world, bob, 84, 0)
     stay_awake(world, alice, 15)
     assert list_items(world) == [
-        ("Waiting out a long outage", "alice"),
+        ("Waiting out a long outage (Restore the service that it needs.)", "alice"),
         ("Login ends soon (extend it in the console)", "bob"),
     ]
 

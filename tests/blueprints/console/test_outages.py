@@ -8,7 +8,6 @@ import pytest
 
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.models.members import Role
-from restante.reporting.alerts import alerts
 from tests.blueprints.console.support.browser import signed_in, visit
 from tests.blueprints.console.support.failures import OUTAGE, OUTAGE_REASON, report_outage
 from tests.blueprints.console.support.pages import alert_titles, list_alerts
@@ -16,7 +15,6 @@ from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.erasure import erase
 from tests.blueprints.support.events import settle
 from tests.blueprints.support.route_requests import ALL_TENANT
-from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 
 ERROR = {"code": "boom", "message": "It broke."}
@@ -120,13 +118,15 @@ def test_outage_needs_attention_from_15_minutes_until_the_reports_stop(
     world.pass_time(300)
     assert list_alerts(world) == [ALERT]
     world.pass_time(3600)
-    assert list_alerts(world) == [ALERT], "The agent is neither offline nor stalled."
+    assert list_alerts(world) == [ALERT], (
+        "The agent is neither offline nor overdue for another reason."
+    )
     world.pass_time(MAX_REPORT_GAP.total_seconds() - 3600)
     assert "alice is offline and has pending events" in list_alerts(world)
     assert not shows_outage(world, alice)
     report_outage(alice)
     assert shows_outage(world, alice)
-    assert list_alerts(world) == [], "This is a new outage."
+    assert list_alerts(world) == ["alice has overdue events"], "This is a new outage."
 
 
 @pytest.mark.usefixtures("database")
@@ -160,9 +160,8 @@ def test_probe_takes_turns_within_the_limits(world: World, alice: Caller, bob: C
 
 @pytest.mark.usefixtures("event")
 def test_alert_covers_the_whole_tenant_and_no_other(
-    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+    world: World, alice: Caller, bob: Caller
 ) -> None:
-    monkeypatch.setattr(alerts, "MAX_INBOXES", 1)
     for _ in range(3):
         alice.publish(bob)
     report_outage(alice)
@@ -180,21 +179,6 @@ def test_paused_or_disabled_agent_has_no_outage(world: World, alice: Caller, act
     browser.get(f"/inboxes/{alice.id}/settings")
     browser.send(f"/inboxes/{alice.id}/{action}")
     assert not shows_outage(world, alice)
-
-
-@pytest.mark.usefixtures("event")
-def test_growth_during_an_outage_has_no_alert_of_its_own(
-    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(alerts, "MIN_GROWTH", 1)
-    report_outage(alice)
-    make_job("sample", world.state.database).run_once()
-    world.pass_time(900)
-    for _ in range(2):
-        bob.publish(alice)
-    assert list_alerts(world) == [ALERT]
-    settle(alice, alice.claim(limit=1)[0])
-    assert list_alerts(world) == ["alice is falling behind"]
 
 
 def test_erasure_deletes_the_reason_and_an_empty_inbox_has_no_outage(

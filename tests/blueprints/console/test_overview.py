@@ -11,7 +11,7 @@ from sqlalchemy import update
 
 from restante.models.accounts import Client
 from restante.models.members import Role
-from restante.reporting.alerts.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
+from restante.reporting.inboxes.queues import LONG_WAIT
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.pages import alert_titles, figures
@@ -56,7 +56,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
         "Oldest pending": "",
         "In progress": "0",
         "Quarantined": "3",
-        "Expired leases": "0",
+        "Retrying": "0",
         "Latency (p50)": "\u2013",
     }
     links = [a.attributes["href"] for a in browser.page.all("a", **{"class": "button"})]
@@ -78,38 +78,16 @@ def alert_link(browser: Browser, begins: str) -> str:
     return item.all("a")[-1].attributes["href"]
 
 
-def test_full_growing_and_abandoned_inboxes_raise_alerts(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    database = world.state.database
-    limit = update(Client).where(Client.name == "bob").values(max_pending=MIN_GROWTH + 20)
-    database.run(lambda s: s.execute(limit))
-    alice.publish(bob)
-    bob.claim(limit=1, lease_seconds=30)
-    alice.publish(bob)
-    world.pass_time(31)
-    assert bob.get("A/inbox/stats").json["pending"] == 2
-    make_job("sample", database).run_once()
-    world.pass_time(GROWTH_PERIOD.total_seconds() + 5)
-    assert bob.get("A/inbox/stats").json["claimable"] == 2
+def test_almost_full_inbox_raises_an_alert(world: World, alice: Caller, bob: Caller) -> None:
+    limit = update(Client).where(Client.name == "bob").values(max_pending=120)
+    world.state.database.run(lambda s: s.execute(limit))
     body = {"recipients": [bob.id], "project": "main", "type": "note", "payload": {}}
-    assert alice.post("events", {"events": [body] * MIN_GROWTH}).status_code == 201
-    make_job("sample", database).run_once()
+    assert alice.post("events", {"events": [body] * 102}).status_code == 201
     browser = signed_in(world)
     browser.get("/overview")
-    assert alert_titles(browser) == [
-        "bob is almost full",
-        "bob is falling behind",
-        "1 expired lease has not been reclaimed",
-    ]
+    assert alert_titles(browser) == ["bob is almost full"]
     assert "102 of 120" in browser.page.one("ol", **{"class": "alerts"}).text
-    assert (
-        alert_link(browser, "bob is almost")
-        == alert_link(browser, "bob is falling")
-        == f"/inboxes/{bob.id}"
-    )
-    browser.get(alert_link(browser, "1 expired lease"))
-    assert "1 of 5 attempts" in browser.page.text
+    assert alert_link(browser, "bob is almost") == f"/inboxes/{bob.id}"
 
 
 def test_grouped_alert_links_to_a_filtered_sorted_list(

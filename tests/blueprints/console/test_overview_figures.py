@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting.alerts.alerts import LONG_WAIT
+from restante.reporting.inboxes.queues import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.pages import alert_titles, figures
+from tests.blueprints.support.events import try_settle
 from tests.support.world import Caller, World
 
 
@@ -34,10 +35,7 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
     world.pass_time(LONG_WAIT.total_seconds())
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/overview")
-    assert alert_titles(browser) == [
-        "1 expired lease has not been reclaimed",
-        "bob is offline and has pending events",
-    ]
+    assert alert_titles(browser) == ["bob is offline and has pending events"]
     browser.get(f"/inboxes/{bob.id}/remove")
     browser.send(f"/inboxes/{bob.id}/remove", audit_reason="gone", typed="bob")
     assert browser.answer.status_code == 303
@@ -46,13 +44,14 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
     assert figures(browser)["Pending"] != "0"
 
 
-def test_capped_count_of_expired_leases_is_shown_as_a_minimum(
+def test_capped_count_of_retries_is_shown_as_a_minimum(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.reporting.alerts.alerts.SCAN_LIMIT", 1)
-    alice.publish(bob)
-    bob.claim(limit=1, lease_seconds=30)
-    world.pass_time(120)
+    monkeypatch.setattr("restante.reporting.inboxes.queues.SCAN_LIMIT", 2)
+    for _ in range(3):
+        alice.publish(bob)
+    for event in bob.claim():
+        try_settle(bob, event, "release", error={"code": "broken", "message": "It broke."})
     browser = signed_in(world)
     browser.get("/overview")
-    assert "At least 1 expired lease has not been reclaimed" in alert_titles(browser)
+    assert figures(browser)["Retrying"] == "2+"

@@ -56,6 +56,7 @@ CHECKSUMS = {
         "oceanbase": "49ac31ab8919d5fe",
     },
     "0024": {"sqlite": "8320aa4e591a601f", "mysql": "4966cbdf247e071a"},
+    "0025": {"sqlite": "a2bd40b066083b65", "mysql": "27bf83e0faf99c9a"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -22,12 +22,13 @@ from restante.ids import new_id, new_ids
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import State
 from restante.models.accounts import Client, GrantedScope, Project
-from restante.models.inbox import Inbox, Presence, QueueEntry
+from restante.models.inbox import Inbox, InboxEvent, Presence, QueueEntry
 from restante.models.members import Role
-from restante.reporting.alerts.alerts import load_alerts
+from restante.reporting.alerts.attention import load_alerts
 from restante.reporting.inboxes.overviews import InboxCategory, InboxSort, list_inboxes
 from restante.reporting.search.event_search import list_tenant_events
 from restante.storage.clock import database_now
+from tests.restante.reporting.operators import measure_state
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.factories import enroll_tenant
@@ -45,6 +46,7 @@ TABLES = (
     Client.__table__,
     Inbox.__table__,
     QueueEntry.__table__,
+    InboxEvent.__table__,
     Presence.__table__,
     GrantedScope.__table__,
     Project.__table__,
@@ -103,11 +105,14 @@ def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> A
     ]
     entry = {"project_id": project_id, "state": State.CLAIMABLE, "rank": 0, "sequence_number": 1}
     queued = [{"recipient_id": id_, **entry} for number, id_ in ids if number % 3]
+    # These rows have no content, so they stay out of the tenant's list of events.
+    event = {"tenant_id": new_id(), "payload_bytes": 2, "max_attempts": 5, "available_at": now}
+    events = [{"event_id": new_id(), **row, **event} for row in queued]
     grants = [
         {"principal_id": id_, "scope": f"agent:{'main' if number % 1_000 else 'rare'}:read"}
         for number, id_ in ids
     ]
-    contents: list[list[dict[str, Any]]] = [agents, inboxes, queued, seen, grants, projects]
+    contents: list[list[dict[str, Any]]] = [agents, inboxes, queued, events, seen, grants, projects]
     with database.engine.begin() as connection:
         for table, rows in zip(TABLES, contents, strict=True):
             connection.execute(insert(table), rows)
@@ -116,7 +121,11 @@ def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> A
 
 def test_inbox_pages_read_few_rows(database: TestDatabase, administrator: AdminCaller) -> None:
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
-        ("attention", lambda s: load_alerts(s, administrator), ROWS_PER_AGENT * AGENTS),
+        (
+            "attention",
+            lambda s: load_alerts(measure_state(s, administrator.tenant_id)),
+            ROWS_PER_AGENT * AGENTS,
+        ),
         (
             "events",
             lambda s: list_tenant_events(s, administrator, EventFilter(), limit=PAGE),

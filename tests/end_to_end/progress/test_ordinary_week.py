@@ -73,11 +73,8 @@ class Company:
             assert not result.get("corrected"), name
         for alert in self.database.run(partial(list_alert_items, member=self.person)):
             # The overview says that the laptop is closed, which is true and notifies nobody.
-            assert (alert.label, alert.name, alert.is_due) == (
-                "Offline with pending events",
-                "laptop",
-                False,
-            )
+            assert alert.topic in ("offline", "overdue")
+            assert (alert.name, alert.is_due) == ("laptop", False)
         self.wake(self.clerk)
 
     def take(self, agent: Caller) -> Event:

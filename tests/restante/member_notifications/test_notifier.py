@@ -23,7 +23,7 @@ from restante.models.members import MemberChannel
 from restante.models.types import not_null
 from restante.operations.clock_repair import reset_column
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
-from restante.reporting.alerts.attention import ALERT_KINDS
+from restante.reporting.inboxes.causes import CAUSE_TEXTS
 from restante.storage.clock import database_now
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from tests.restante.member_notifications.receiver import URL
@@ -246,7 +246,8 @@ def test_names_cannot_mention_anyone_in_slack(team: Team) -> None:
 
 def test_longest_message_fits_in_ntfy() -> None:
     name = "\N{POSTBOX}" * 180
-    labels = [kind.label for kind in ALERT_KINDS.values()]
+    labels = [f"Offline with pending events ({' '.join(text)})" for text in CAUSE_TEXTS.values()]
+    labels.sort(key=len, reverse=True)
     found = [items.Item(label, str(n), f"{name}{n}") for label in labels for n in range(20)]
     message = build_message(Mock(tenant_name=name), found, {item.key for item in found}, CONSOLE)
     assert len("\n".join([*message.lines, message.link]).encode()) < 4_096

@@ -48,8 +48,8 @@ def test_night_of_dark_wakes_sends_only_the_question(team: Team, max_attempts: i
     assert team.receiver.titles == [ONE_QUESTION]
     wait(team, 21 * HOUR)
     (_, message) = team.receiver.bodies
-    assert "Offline with pending events: reviewer" in message
-    assert ("Events quarantined" if max_attempts == 1 else "Expired leases") in message
+    assert "Events overdue (No worker is connected. Start a worker, or wake" in message
+    assert ("Events quarantined" in message) == (max_attempts == 1)
 
 
 def test_quarantine_that_an_awake_agent_does_not_undo_is_reported_once(team: Team) -> None:

@@ -6,13 +6,8 @@ from typing import Any
 
 import pytest
 
-from restante.reporting.alerts.alerts import (
-    MAX_INBOXES,
-    MAX_NEARLY_FULL,
-    load_alerts,
-)
 from restante.reporting.inboxes.overviews import InboxCategory, InboxSort, list_inboxes
-from tests.restante.reporting.operators import operator_of
+from tests.restante.reporting.operators import list_full, operator_of
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, set_rules
 
@@ -95,55 +90,30 @@ def test_depths_are_isolated_by_tenant(
 ) -> None:
     rival = make_tenant(database).agent()
     rival.publish_many([rival.publication()] * 9)
-    who = operator_of(rival.tenant.id)
     for by in InboxSort:
         assert paged(rival, 5, sort_by=by) == [rival.id]
         assert sorted(paged(seven_inboxes[0], 5, sort_by=by)) == [item.id for item in seven_inboxes]
-    assert [item.agent.id for item in rival.run(lambda s: load_alerts(s, who)).inboxes] == [
-        rival.id
-    ]
     set_rules(database, max_pending=10)
-    assert [item.agent.id for item in rival.run(lambda s: load_alerts(s, who).nearly_full)] == [
-        rival.id
-    ]
-    assert (
-        seven_inboxes[0].run(
-            lambda s: load_alerts(s, operator_of(seven_inboxes[0].tenant.id)).nearly_full
-        )
-        == []
-    )
+    assert (list_full(rival), list_full(seven_inboxes[0])) == ([(rival.id, 9, 10)], [])
 
 
 def test_inbox_with_low_limit_is_found_behind_deeper_ones(inbox: AgentInbox) -> None:
     """An agent's own limit counts only if it is lower than the server's."""
-    many = [inbox.tenant.agent() for _ in range(MAX_NEARLY_FULL + 1)]
+    many = [inbox.tenant.agent() for _ in range(21)]
     for agent in many:
         agent.publish_many([agent.publication()] * 4)
     small = inbox
     many[0].set_limits(max_pending=100)
     small.publish(delay_seconds=600)
     small.set_limits(max_pending=1)
-    who = operator_of(inbox.tenant.id)
-    assert [item.agent.id for item in inbox.run(lambda s: load_alerts(s, who).nearly_full)] == [
-        small.id
-    ]
+    assert list_full(inbox) == [(small.id, 1, 1)]
     assert paged(inbox, 5, category=InboxCategory.FULL, sort_by=InboxSort.PENDING) == [small.id]
     set_rules(inbox.database, max_pending=5)
-    found = inbox.run(lambda s: load_alerts(s, who).nearly_full)
-    assert found[0].agent.id == small.id
-    assert [(item.unsettled, item.limit) for item in found[1:]] == [(4, 5)] * (MAX_NEARLY_FULL - 1)
+    fullest, *others = list_full(inbox)
+    assert (fullest, set(others)) == ((small.id, 1, 1), {(agent.id, 4, 5) for agent in many})
     assert sorted(paged(inbox, 5, category=InboxCategory.FULL)) == sorted(
         [small.id, *(agent.id for agent in many)]
     )
-
-
-def test_totals_cover_all_inboxes_beyond_the_scan_limit(inbox: AgentInbox) -> None:
-    for other in [inbox, *(inbox.tenant.agent() for _ in range(MAX_INBOXES + 1))]:
-        other.publish()
-    who = operator_of(inbox.tenant.id)
-    found = inbox.run(lambda s: load_alerts(s, who))
-    assert (len(found.inboxes), found.covers_all_inboxes) == (MAX_INBOXES, False)
-    assert [depth.total.pending for depth in found.depths] == [1] * (MAX_INBOXES + 2)
 
 
 def test_inbox_is_as_full_as_its_fullest_project(inbox: AgentInbox) -> None:

@@ -10,7 +10,6 @@ from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status
 from restante.models.accounts import PrincipalKind
 from restante.quarantine.listing import count_quarantined
-from restante.reporting.alerts.alerts import LONG_WAIT, load_alerts
 from restante.reporting.events.conversations import load_thread
 from restante.reporting.events.event_detail import inspect_event, read_payload
 from restante.reporting.inboxes import overviews
@@ -20,10 +19,11 @@ from restante.reporting.inboxes.inbox_events import (
     list_events,
 )
 from restante.reporting.inboxes.overviews import InboxSort, list_inboxes, read_inbox
+from restante.reporting.inboxes.queues import LONG_WAIT
 from restante.reporting.inboxes.waits import WaitReason, list_waits
 from restante.storage.transaction import Database
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
-from tests.restante.reporting.operators import operator_of
+from tests.restante.reporting.operators import list_diagnoses, operator_of
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
@@ -169,18 +169,12 @@ def test_lists_exclude_other_tenants(inbox: AgentInbox, database: Database) -> N
 def test_alerts_cover_the_inboxes_with_unfinished_events(inbox: AgentInbox) -> None:
     poison(inbox, 2)
     inbox.publish()
-    paused, idle = inbox.tenant.agent(), inbox.tenant.agent()
+    paused, _idle = inbox.tenant.agent(), inbox.tenant.agent()
     paused.publish()
     paused.set_limits(paused=True)
     pass_time(inbox.database, LONG_WAIT.total_seconds())
-    who = operator_of(inbox.tenant.id)
-    found = inbox.run(lambda s: load_alerts(s, who))
-    assert [group.count for group in found.causes] == [2]
-    assert {line.agent.id for line in found.inboxes} == {inbox.agent.id, paused.agent.id}
-    assert idle.agent.id not in {line.agent.id for line in found.inboxes}
-    assert [line.agent.id for line in found.away] == [inbox.agent.id]
-    assert [line.agent.id for line in found.paused] == [paused.agent.id]
-    assert (found.covers_all_inboxes, found.without_access) == (True, [])
+    found = {each.agent_id: list(each.findings) for each in list_diagnoses(inbox)}
+    assert found == {inbox.id: ["offline", "overdue"], paused.id: ["paused", "overdue"]}
 
 
 def test_open_events_include_scheduled_ones_in_both_orders(inbox: AgentInbox) -> None:

@@ -7,15 +7,9 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import insert, select
 
-from restante.accounts.admin import AdminCaller
 from restante.errors import PageTokenInvalid
 from restante.models.inbox import Presence
 from restante.models.stats import InboxHistory
-from restante.reporting.alerts.alerts import (
-    MAX_INBOXES,
-    STALL_THRESHOLD,
-    load_alerts,
-)
 from restante.reporting.inboxes.overviews import (
     InboxCategory,
     InboxOverview,
@@ -29,7 +23,7 @@ from restante.reporting.stats.slots import RETENTION_BY_SPAN
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from tests.restante.quarantine.factories import poison
-from tests.restante.reporting.operators import operator_of
+from tests.restante.reporting.operators import list_full, operator_of
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
@@ -131,57 +125,18 @@ def test_table_excludes_other_tenants(
     for by in InboxSort:
         assert ids(table(rival, sort_by=by)) == [rival.id]
         assert rival.id not in ids(table(five_inboxes[0], sort_by=by))
-    assert rival.run(lambda s: load_alerts(s, operator_of(rival.tenant.id)).nearly_full) == []
+    assert list_full(rival) == []
 
 
 def test_nearly_full_counts_current_and_scheduled_events(
     five_inboxes: list[AgentInbox],
 ) -> None:
     first, _, third, fourth, _ = five_inboxes
-    who = operator_of(first.tenant.id)
     third.publish_many([third.publication(delay_seconds=600)] * 4)
     third.set_limits(max_pending=5)
     fourth.set_limits(max_pending=2)
     first.set_limits(max_pending=3)
-    found = first.run(lambda s: load_alerts(s, who).nearly_full)
-    assert [(item.agent.id, item.unsettled, item.limit) for item in found] == [
-        (fourth.id, 2, 2),
-        (third.id, 4, 5),
-    ]
-
-
-def test_alerts_pick_deepest_inboxes_not_busiest(inbox: AgentInbox) -> None:
-    others = [inbox.tenant.agent() for _ in range(MAX_INBOXES)]
-    for other in others:
-        other.publish_many([other.publication()] * 3)
-        for event in other.take(limit=2):
-            other.ack(event)
-    inbox.publish_many([inbox.publication()] * 2)
-    found = inbox.run(lambda s: load_alerts(s, operator_of(inbox.tenant.id)))
-    assert found.inboxes[0].agent.id == inbox.id
-
-
-def test_expired_leases_are_reported_until_reclaimed(inbox: AgentInbox) -> None:
-    who: AdminCaller = operator_of(inbox.tenant.id)
-
-    def told() -> list[tuple[bytes, int]]:
-        found = inbox.run(lambda s: load_alerts(s, who)).stalled
-        return [(item.inbox.agent.id, item.count) for item in found]
-
-    inbox.publish_many([inbox.publication(project=slug) for slug in "pqp"])
-    inbox.take(limit=3, lease_seconds=30)
-    pass_time(inbox.database, 31)
-    assert told() == []
-    pass_time(inbox.database, STALL_THRESHOLD.total_seconds())
-    assert told() == [(inbox.id, 3)], "nobody has rewritten their rows"
-    inbox.run_due()
-    pass_time(inbox.database, STALL_THRESHOLD.total_seconds() + 900)  # after any backoff
-    inbox.run_due()
-    assert told() == [(inbox.id, 3)]
-    rival = operator_of(make_tenant(inbox.database).id)
-    assert inbox.run(lambda s: load_alerts(s, rival)).stalled == []
-    inbox.take(limit=2)
-    assert told() == [(inbox.id, 1)]
+    assert list_full(first) == [(fourth.id, 2, 2), (third.id, 4, 5)]
 
 
 def test_inbox_history_omits_empty_inboxes_and_is_pruned(

@@ -28,7 +28,6 @@ from restante.models.callbacks import CallbackMode
 from restante.models.sources import Scheme
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
-from restante.reporting.alerts import alerts
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.sources.manage import create_source
 from restante.sources.secrets import SourceSecrets
@@ -233,9 +232,7 @@ def test_work_does_not_grow_with_inboxes_or_stored_events(
     typical: TypicalTenant,
     inbox: AgentInbox,
     events: int,
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(alerts, "MAX_INBOXES", 1)  # Alerts look closely at the deepest inboxes.
     server.get_job("clock").stop()  # It checks the times of all agents every ten minutes.
     deepest = typical.team.tenant.agent()
     deepest.publish_many([deepest.publication()] * 30)

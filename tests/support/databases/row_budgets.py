@@ -28,7 +28,7 @@ from restante.inbox.state.cancel import cancel_for_removal
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
-from restante.reporting.alerts.alerts import SCAN_LIMIT, list_stalled_events
+from restante.reporting.inboxes.findings import InboxSet
 from restante.reporting.inboxes.inbox_events import (
     count_finished,
     list_events,
@@ -39,7 +39,10 @@ from restante.reporting.inboxes.overviews import (
     list_inboxes,
     read_inbox,
 )
+from restante.reporting.inboxes.queues import LONG_WAIT, SCAN_LIMIT, list_notable_queues
+from restante.reporting.inboxes.symptoms import find_symptoms
 from restante.reporting.stats.depths import measure_tenant
+from restante.storage.clock import database_now
 from tests.support.databases.large_inbox import Large
 from tests.support.factories import AgentInbox, pass_time
 
@@ -200,9 +203,13 @@ def tables(large: Large) -> Iterator[Guard]:
         work = partial(list_inboxes, admin=who, limit=25, sort_by=by)
         rows = counted if by in (InboxSort.NAME, InboxSort.SEEN) else counted + grouped
         yield Guard(f"inboxes by {by}", work, rows, sorts=True)
-    lines = inbox.run(lambda s: list_inboxes(s, who, limit=25)).items
-    heads = partial(list_stalled_events, admin=who, overviews=lines)
-    yield Guard("leases that nobody took up", heads, 8 * SCAN_LIMIT, sorts=True)
+    depths = inbox.run(lambda s: measure_tenant(s, inbox.tenant.id))
+
+    def examine(session: Session) -> object:
+        inboxes = InboxSet(session, database_now(session) + LONG_WAIT, depths, inbox.tenant.id)
+        return find_symptoms(inboxes, list_notable_queues(inboxes))
+
+    yield Guard("symptoms", examine, 8 * SCAN_LIMIT, sorts=True)
 
 
 GUARDS: dict[str, Guards] = {

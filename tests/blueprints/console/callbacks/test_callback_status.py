@@ -48,6 +48,6 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     assert webhook.admin.page.one("h1").text.split() == ["classifier", "Callback"]
     webhook.admin.get("/inboxes?state=away")
     assert "classifier" not in webhook.admin.page.one("main").text
-    monkeypatch.setattr("restante.reporting.alerts.alerts.LONG_WAIT", timedelta(0))
+    monkeypatch.setattr("restante.reporting.inboxes.queues.LONG_WAIT", timedelta(0))
     webhook.admin.get("/overview")
     assert "is offline and has pending events" not in webhook.admin.page.text

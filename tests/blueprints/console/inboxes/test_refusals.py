@@ -13,24 +13,27 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import ECKey
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
+from restante.accounts.enrollment import add_client_secret
 from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.ids import Prefix, parse_id
+from restante.member_notifications.items import list_alert_items
 from restante.models.auth import CLIENT_SECRET, DEVICE, PUBLIC_JWK, Credential
 from restante.models.inbox import RefusalCause
 from restante.notifications.presence import Refusal, write_claims, write_refusals
-from restante.reporting.alerts import alerts
+from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
 from restante_server.jobs import passes
-from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.logins import add_login
 from tests.blueprints.console.support.presence import save_presence
 from tests.blueprints.support.signed_requests import CLAIM, create_signer, signed
 from tests.support.databases.statements import collect_statements
 from tests.support.jobs import make_job
-from tests.support.world import Caller, World
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 ALERT = "bob is refused by the server"
@@ -50,6 +53,26 @@ def read_alerts(browser: Browser) -> str:
 def revoke_credentials(world: World, agent: Caller) -> None:
     is_own = Credential.principal_id == parse_id(Prefix.AGENT, agent.id)
     world.state.database.run(lambda s: mark_revoked(s, is_own, database_now(s)))
+
+
+def rotate_secret(world: World, client: Caller) -> Caller:
+    """Give a client a new secret and token, and return a copy of it with the old ones."""
+    old, kind = replace(client), Prefix.AGENT if client.id.startswith("agt") else Prefix.SERVICE
+    client_id = parse_id(kind, client.id)
+
+    def rotate(session: Session) -> str:
+        mark_revoked(session, Credential.principal_id == client_id, database_now(session))
+        return add_client_secret(session, client_id)[1]
+
+    client.secret = world.state.database.run(rotate)
+    client.token = client.signed_in().token
+    save_presence(world)
+    return old
+
+
+def grant(world: World, client_path: str, scopes: list[str]) -> None:
+    granter = world.service("acme", uuid4().hex, list(TenantScope))
+    granter.call_json("PUT", f"admin/{client_path}/grants", grants=scopes)
 
 
 def claim_elsewhere(agent: Caller) -> None:
@@ -79,7 +102,7 @@ def test_notice_lasts_until_the_next_claim(
     save_presence(admin.world)
     refuse(bob)
     assert text in read_notice(admin, bob)
-    assert ALERT not in read_alerts(admin)
+    assert ALERT in read_alerts(admin)
 
     ci.publish(bob)
     ci.publish(bob)
@@ -91,6 +114,86 @@ def test_notice_lasts_until_the_next_claim(
     bob.claim(limit=1)
     assert read_notice(admin, bob) == ""
     assert ALERT not in read_alerts(admin)
+
+
+@pytest.mark.parametrize("path", ["events", "A/inbox/stats", "/oauth/token"])
+def test_notice_about_a_credential_ends_with_any_successful_request(
+    admin: Browser, alice: Caller, bob: Caller, path: str
+) -> None:
+    old = rotate_secret(admin.world, bob)
+    assert old.request_token().status_code == 401
+    assert "client secret was rotated" in read_notice(admin, bob)
+    assert ALERT in read_alerts(admin)
+    requests = {"events": lambda: bob.publish(alice), "/oauth/token": bob.request_token}
+    requests.get(path, lambda: bob.get(path))()
+    assert read_notice(admin, bob) == ""
+    assert ALERT not in read_alerts(admin)
+    old.request_token()
+    assert "client secret was rotated" in read_notice(admin, bob)
+
+
+def test_notice_about_a_scope_ends_with_its_grant_and_no_other(
+    world: World, admin: Browser
+) -> None:
+    agent = world.agent("acme", "reader", verbs("main", "read"))
+    assert agent.post("A/inbox/claim").status_code == 403
+    for action, is_refused in (("publish", True), ("claim", False)):
+        assert "lacks a scope" in read_notice(admin, agent)
+        grant(world, f"agents/{agent.id}", verbs("main", "read", action))
+        assert ("lacks a scope" in read_notice(admin, agent)) == is_refused
+
+
+def read_service(browser: Browser, service: Caller) -> list[bool]:
+    """Return whether the service's page, the list and the overview say that it is refused."""
+    save_presence(browser.world)
+    texts = {
+        f"/services/{service.id}": "The server refuses this service",
+        "/services": "refused",
+        "/overview": "The service crm is refused",
+    }
+    return [text in (browser.get(path) and browser.page.text) for path, text in texts.items()]
+
+
+def test_service_with_an_old_secret_is_refused_until_its_next_success(
+    world: World, admin: Browser, bob: Caller
+) -> None:
+    crm = world.service("acme", "crm", ["agent:main:publish"])
+    for secret in ("rst_guess", bob.secret):
+        assert replace(crm, secret=secret).request_token().status_code == 401
+    assert read_service(admin, crm) == [False] * 3, "A stranger's guess proves nothing."
+    assert rotate_secret(world, crm).request_token().status_code == 401
+    assert read_service(admin, crm) == [True] * 3
+    assert "RESTANTE_CLIENT_SECRET" in admin.get(f"/services/{crm.id}").text
+    crm.publish(bob)
+    assert read_service(admin, crm) == [False] * 3
+
+
+def test_service_that_may_not_publish_is_refused_until_the_grant(
+    world: World, admin: Browser, bob: Caller
+) -> None:
+    crm = world.service("acme", "crm", ["agent:other:publish"])
+    assert crm.get("admin/agents").status_code == 403
+    assert read_service(admin, crm) == [False] * 3, "Only a publish counts."
+    event = {"recipients": [bob.id], "project": "main", "payload": {}}
+    assert crm.post("events", event).status_code == 403
+    assert read_service(admin, crm) == [True] * 3
+    grant(world, f"services/{crm.id}", ["agent:main:publish"])
+    assert read_service(admin, crm) == [False] * 3
+
+
+def test_refused_service_notifies_only_when_a_restart_would_have_ended(
+    world: World, bob: Caller
+) -> None:
+    crm, member = world.service("acme", "crm", ["agent:main:publish"]), make_member(world)
+    crm.publish(bob)
+    save_presence(world)
+    old = rotate_secret(world, crm)
+    for seconds, is_due in ((0, False), (300, True)):
+        world.pass_time(seconds)
+        old.request_token()
+        save_presence(world)
+        (item,) = world.state.database.run(partial(list_alert_items, member=member))
+        assert (item.name, item.is_due) == ("crm", is_due)
 
 
 def test_revoked_secret_is_named(world: World, admin: Browser, bob: Caller) -> None:
@@ -199,17 +302,6 @@ def test_old_refusal_is_shown_only_while_events_wait(world: World, ci: Caller, b
     assert read_notice(browser, bob) == ""
     ci.publish(bob)
     assert "lacks a scope" in read_notice(browser, bob)
-
-
-def test_refused_agent_is_found_behind_fuller_inboxes(
-    admin: Browser, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(alerts, "MAX_INBOXES", 1)
-    alice.publish(alice, bob)
-    alice.publish(alice)
-    claim_elsewhere(bob)
-    save_presence(admin.world)
-    assert ALERT in read_alerts(admin)
 
 
 @pytest.mark.parametrize(("claim_age", "is_refused"), [(100, False), (300, True)])

@@ -15,7 +15,7 @@ from restante.models.auth import Credential
 from restante.models.callbacks import Callback
 from restante.models.members import Member, MemberStatus
 from restante.permissions.scopes import TenantScope
-from restante.reporting.alerts import alerts
+from restante.reporting.alerts import rules
 from restante.reporting.inboxes.waits import WaitReason
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.logins import add_login, device, poll_device
@@ -183,7 +183,9 @@ def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scen
     member, found = make_member(world), []
     for seconds in (3000, 700):
         world.pass_time(seconds)
-        found.append("is connected, but its events" in read(signed_in(world, member), "/overview"))
+        found.append(
+            "is connected, but has not claimed" in read(signed_in(world, member), "/overview")
+        )
     assert found == [False, True]
 
 
@@ -267,7 +269,7 @@ def test_fuller_inboxes_hide_no_alert(
     hold: Callable[[Scene], Any],
     alert: str,
 ) -> None:
-    monkeypatch.setattr(alerts, "MAX_INBOXES", 1)
+    monkeypatch.setattr("blueprints.console.overview.MAX_BACKLOGS", 1)
     hold(scene)
     for _ in range(2):
         scene.ci.publish(alice, bob)
@@ -289,6 +291,6 @@ def test_one_agents_logins_do_not_hide_those_of_another(
     world: World, alice: Caller, bob: Caller, admin: Browser
 ) -> None:
     add_login(world, bob, age_days=95, idle_days=6)
-    for number in range(alerts.MAX_INBOXES):
+    for number in range(rules.MAX_ITEMS):
         add_login(world, alice, age_days=91, idle_days=2, host=f"host-{number}")
     assert "A login of bob has ended" in read(admin, "/overview")

@@ -10,7 +10,7 @@ from restante.ids import Prefix, decode_id
 from restante.members.accounts import change_role, deactivate_member
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied
-from restante.reporting.alerts.alerts import MAX_PRODUCERS
+from restante.reporting.alerts.rules import MAX_ITEMS
 from restante.schedules.manage import (
     delete_schedule,
     pause_schedule,
@@ -117,7 +117,7 @@ def test_only_a_schedule_that_paused_itself_is_an_alert(
 def test_one_clients_paused_schedules_do_not_hide_those_of_another(
     world: World, alice: Caller, bob: Caller, ci: Caller
 ) -> None:
-    for number in range(MAX_PRODUCERS):
+    for number in range(MAX_ITEMS):
         make_schedule(bob, alice, name=f"noise-{number}", cron="* * * * *")
     make_schedule(ci, alice, name="payroll", cron="* * * * *")
     admin_service = world.service("acme", "boss", ["tenant:grants:write"])

@@ -1,4 +1,4 @@
-"""Find what is wrong with one inbox, besides the reasons for which its events wait."""
+"""Find what an agent's page mentions besides its diagnosis and the reasons for which events wait."""
 
 from __future__ import annotations
 
@@ -14,68 +14,49 @@ from restante.audit.entries import Action
 from restante.audit.listing import list_entries
 from restante.auth.denials import WRONG_CREDENTIALS
 from restante.auth.ending_logins import list_ending_logins
-from restante.callbacks.callbacks import list_for_review
-from restante.callbacks.monitoring.health import Condition, Health, load_health
-from restante.context import context
 from restante.ids import Prefix, parse_id
 from restante.inbox.events.failures import load_last_failure
 from restante.lifecycle import Status
 from restante.models.auth import Login
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes.inbox_events import ListedEvent, list_events
-from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
-from restante.reporting.stats.depths import measure_depths
+from restante.reporting.inboxes.overviews import InboxOverview
 from restante.storage.clock import database_now
 
 LONG_RUN = timedelta(seconds=10)
 """The server cannot tell a slow handler from one that hangs, so it names any run of this length."""
 SCAN_LIMIT = 20
-"""How many leases, callbacks, logins or audit entries are checked."""
+"""How many leases, logins or audit entries are checked."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InboxProblems:
-    """The problems of an inbox. Each field is empty or None if the problem does not exist.
+class InboxNotes:
+    """Facts that may explain an inbox. Each field is empty or None if it does not apply.
 
     Attributes:
-        reached_limit: The `max_pending` that a project of the inbox has reached.
         long_run: The event that has been in progress for the longest time.
         quarantine_error: The error of the newest quarantined event, as the API shows it.
         wrong_credentials_at: When a token request with the agent's id failed, while events wait and
             the agent has not been seen since. Anyone may have sent it.
     """
 
-    reached_limit: int | None
     long_run: ListedEvent | None
     quarantine_error: Mapping[str, Any] | None
-    failing_callbacks: Sequence[Health]
     ended_logins: Sequence[Login]
     wrong_credentials_at: datetime | None
 
 
-def load_problems(session: Session, admin: AdminCaller, inbox: InboxOverview) -> InboxProblems:
-    """Return the problems of one of the tenant's inboxes."""
+def load_notes(session: Session, admin: AdminCaller, inbox: InboxOverview) -> InboxNotes:
+    """Return the notes on one of the tenant's inboxes."""
     admin.require(Permission.EVENTS_READ)
     now = database_now(session)
     logins = list_ending_logins(session, admin, limit=SCAN_LIMIT, agent_id=inbox.agent.id)
-    return InboxProblems(
-        reached_limit=_find_reached_limit(session, inbox),
+    return InboxNotes(
         long_run=_find_long_run(session, admin, inbox, now),
         quarantine_error=_find_quarantine_error(session, admin, inbox),
-        failing_callbacks=_list_failing_callbacks(session, admin, inbox),
         ended_logins=[login for login in logins if login.has_ended(now)],
         wrong_credentials_at=_find_wrong_credentials(session, admin, inbox, now),
     )
-
-
-def _find_reached_limit(session: Session, inbox: InboxOverview) -> int | None:
-    server_limit = context(session).limits.max_pending
-    limit = min(inbox.agent.max_pending or server_limit, server_limit)
-    counted = max(inbox.counts[Status.PENDING], inbox.counts[Status.SCHEDULED])
-    if counted < min(limit, INBOX_COUNT_CAP):
-        return None
-    depths, _ = measure_depths(session, b"", [inbox.agent.id])
-    return limit if any(depth.unsettled >= limit for depth in depths) else None
 
 
 def _find_long_run(
@@ -101,18 +82,6 @@ def _find_quarantine_error(
         for event in list_events(session, admin, inbox.agent, Status.QUARANTINED, limit=1).items:
             return load_last_failure(session, parse_id(Prefix.EVENT, event.event_id)).error
     return None
-
-
-def _list_failing_callbacks(
-    session: Session, admin: AdminCaller, inbox: InboxOverview
-) -> list[Health]:
-    if inbox.callback_status is None or inbox.outage:  # An outage has its own, better explanation.
-        return []
-    page = list_for_review(session, admin, limit=SCAN_LIMIT, agent_id=inbox.agent.id)
-    conditions = (Condition.FAILING, Condition.CHALLENGE_FAILED)
-    return [
-        each for each in load_health(session, admin, page.items) if each.condition in conditions
-    ]
 
 
 def _find_wrong_credentials(

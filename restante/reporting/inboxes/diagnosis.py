@@ -1,0 +1,218 @@
+"""Give each inbox that needs attention one diagnosis: its symptoms, their cause and the remedy.
+
+The overview, the list of agents, the agent's page and notifications all call `diagnose`, so they cannot
+disagree. It is cheap enough for thousands of inboxes. `explain` adds the cause for those that are named.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import load_agents
+from restante.callbacks.callbacks import list_for_review
+from restante.callbacks.monitoring.health import Condition, Health, load_health
+from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
+from restante.inbox.events import failures, lookup
+from restante.inbox.events.lookup import StoredRow
+from restante.lifecycle import State, Status
+from restante.models.inbox import InboxOutage
+from restante.models.types import not_null
+from restante.permissions.roles import Permission
+from restante.reporting.inboxes import obstacles
+from restante.reporting.inboxes.causes import CAUSE_TEXTS, Cause, CauseText
+from restante.reporting.inboxes.findings import Finding, InboxSet, Trouble
+from restante.reporting.inboxes.overviews import InboxOverview, load_overviews
+from restante.reporting.inboxes.queues import SCAN_LIMIT, Queue, list_notable_queues
+from restante.reporting.inboxes.symptoms import find_symptoms
+from restante.reporting.inboxes.waits import Wait, WaitReason, explain_waits
+from restante.reporting.stats.depths import measure_depths
+from restante.storage.clock import database_now
+
+MAX_CALLBACKS = 20
+
+
+class Diagnosis(NamedTuple):
+    """Everything that is wrong with one inbox, in the order of `Trouble`."""
+
+    agent_id: bytes
+    findings: Mapping[Trouble, Finding]
+
+    @property
+    def trouble(self) -> Trouble:
+        """The finding that names the diagnosis."""
+        return next(iter(self.findings))
+
+
+def diagnose(
+    inboxes: InboxSet, queues: Sequence[Queue], *, only_due: bool = False
+) -> list[Diagnosis]:
+    """Return the diagnoses of those of a tenant's inboxes that need attention.
+
+    Args:
+        queues: The result of `list_notable_queues`.
+        only_due: The caller only sends notifications, so findings that are not due may be left out.
+    """
+    symptoms = find_symptoms(inboxes, queues)
+    findings = [
+        *obstacles.find_refused(inboxes),
+        *obstacles.find_without_access(inboxes, only_due=only_due),
+        *obstacles.find_full(inboxes),
+        *obstacles.find_failing_callbacks(inboxes),
+        *obstacles.find_paused(inboxes),
+        *obstacles.find_long_outages(inboxes),
+        *obstacles.find_stuck_events(inboxes),
+        *obstacles.find_offline(inboxes, symptoms),
+        *symptoms,
+    ]
+    by_agent = defaultdict[bytes, dict[Trouble, Finding]](dict)
+    for finding in sorted(findings, key=lambda finding: _RANKS[finding.trouble]):
+        by_agent[finding.agent_id][finding.trouble] = finding
+    return [Diagnosis(agent_id, found) for agent_id, found in by_agent.items()]
+
+
+@dataclass(slots=True)
+class Explanation:
+    """A diagnosis with its evidence.
+
+    Attributes:
+        error: The newest error of a failing inbox, or else that of `event`, as the API shows it.
+        event: The stuck or overdue event that holds up the others, or else the oldest one.
+        wait: Why that event waits, or None if it is in progress.
+        callback: The callback that is failing.
+        outage_reason: The agent's last report about a stuck event.
+    """
+
+    diagnosis: Diagnosis
+    inbox: InboxOverview
+    error: Mapping[str, Any] | None = None
+    event: StoredRow | None = None
+    wait: Wait | None = None
+    callback: Health | None = None
+    outage_reason: str | None = None
+
+    @property
+    def cause(self) -> Cause:
+        """The cause of the finding that names the diagnosis."""
+        return self.find_cause(self.diagnosis.trouble)
+
+    @property
+    def text(self) -> CauseText:
+        """The words for that cause and for its remedy."""
+        return self.describe(self.diagnosis.trouble)
+
+    @property
+    def event_id(self) -> str | None:
+        """The public id of `event`."""
+        return encode_id(Prefix.EVENT, self.event.event_id) if self.event else None
+
+    @property
+    def has_more_retries(self) -> bool:
+        """Whether the count of a failing inbox may have stopped early."""
+        return self.diagnosis.findings[Trouble.FAILING].events >= SCAN_LIMIT
+
+    def describe(self, trouble: Trouble) -> CauseText:
+        """Return the words for the cause of one of the findings, and for its remedy."""
+        return CAUSE_TEXTS[self.find_cause(trouble)]
+
+    def find_cause(self, trouble: Trouble) -> Cause:
+        """Return the cause of one of the findings, as far as the server knows it."""
+        if trouble in CAUSE_BY_TROUBLE:
+            return CAUSE_BY_TROUBLE[trouble]
+        if self.event and self.event.state == State.CLAIMED and not self.wait:
+            return Cause.HANDLER
+        if self.wait and self.wait.reason is WaitReason.RETRY:
+            # A delay that the handler chose is never overdue, so only an outage uses no attempt.
+            return Cause.ERROR if self.wait.first.attempts else Cause.OUTAGE
+        if self.wait and self.wait.reason in _CAUSE_BY_REASON:
+            return _CAUSE_BY_REASON[self.wait.reason]
+        if Trouble.OFFLINE in self.diagnosis.findings:
+            return Cause.OFFLINE
+        return Cause.BUSY if self.inbox.counts[Status.CLAIMED] else Cause.IDLE
+
+
+def explain(
+    session: Session, admin: AdminCaller, diagnoses: Sequence[Diagnosis]
+) -> list[Explanation]:
+    """Load the evidence for a few of the tenant's diagnoses."""
+    agents = load_agents(session, admin.tenant_id, [each.agent_id for each in diagnoses])
+    overviews = load_overviews(session, agents, database_now(session))
+    return _add_evidence(session, admin, list(map(Explanation, diagnoses, overviews)))
+
+
+def diagnose_inboxes(
+    session: Session, admin: AdminCaller, overviews: Sequence[InboxOverview]
+) -> dict[bytes, Explanation]:
+    """Diagnose and explain one page of the tenant's inboxes. Return the results by agent id."""
+    admin.require(Permission.EVENTS_READ)
+    if not (by_id := {overview.agent.id: overview for overview in overviews}):
+        return {}
+    depths = [overview.depth for overview in overviews if overview.depth]
+    if ids := [id_ for id_, each in by_id.items() if not each.depth and any(each.counts.values())]:
+        depths += measure_depths(session, b"", ids)[0]
+    inboxes = InboxSet(session, database_now(session), depths, admin.tenant_id, by_id)
+    diagnoses = diagnose(inboxes, list_notable_queues(inboxes))
+    found = [Explanation(diagnosis, by_id[diagnosis.agent_id]) for diagnosis in diagnoses]
+    return {each.diagnosis.agent_id: each for each in _add_evidence(session, admin, found)}
+
+
+def _add_evidence(
+    session: Session, admin: AdminCaller, explanations: list[Explanation]
+) -> list[Explanation]:
+    for each in explanations:
+        findings = each.diagnosis.findings
+        late = findings.get(Trouble.STUCK) or findings.get(Trouble.OVERDUE)
+        if late:
+            with suppress(NotFound):  # It may have been erased since it was found.
+                each.event = lookup.get_event(session, not_null(late.event_id), StoredRow).row
+        if failed := findings.get(Trouble.FAILING) or late:
+            each.error = failures.load_last_failure(session, not_null(failed.event_id)).error
+        if each.diagnosis.trouble is Trouble.STUCK:
+            query = select(InboxOutage.reason).filter_by(recipient_id=each.diagnosis.agent_id)
+            each.outage_reason = session.scalar(query)
+        if each.diagnosis.trouble is Trouble.CALLBACK:
+            each.callback = _find_failing_callback(session, admin, each.diagnosis.agent_id)
+    events = [(each, each.event) for each in explanations if each.event]
+    waits = explain_waits(session, admin.tenant_id, [(e.inbox.agent, row) for e, row in events])
+    for (each, _), wait in zip(events, waits, strict=True):
+        each.wait = wait
+    return explanations
+
+
+def _find_failing_callback(session: Session, admin: AdminCaller, agent_id: bytes) -> Health | None:
+    page = list_for_review(session, admin, limit=MAX_CALLBACKS, agent_id=agent_id, failing=True)
+    found = load_health(session, admin, page.items)
+    return min(found, key=lambda each: each.condition is not Condition.FAILING, default=None)
+
+
+_RANKS = {trouble: rank for rank, trouble in enumerate(Trouble)}
+CAUSE_BY_TROUBLE = {
+    Trouble.REFUSED: Cause.REFUSED,
+    Trouble.ACCESS: Cause.ACCESS,
+    Trouble.UNANSWERABLE: Cause.NO_ANSWERER,
+    Trouble.FULL: Cause.FULL,
+    Trouble.CALLBACK: Cause.CALLBACK,
+    Trouble.PAUSED: Cause.PAUSED,
+    Trouble.OUTAGE: Cause.OUTAGE,
+    Trouble.FAILING: Cause.ERROR,
+    Trouble.STUCK: Cause.STUCK,
+    Trouble.DROPPED: Cause.DEADLINE,
+}
+"""The troubles whose cause needs no evidence."""
+_CAUSE_BY_REASON = {
+    WaitReason.ORDERING_KEY: Cause.ORDERING_KEY,
+    WaitReason.ACCESS: Cause.ACCESS,
+    WaitReason.PAUSED: Cause.PAUSED,
+    WaitReason.THROTTLED: Cause.THROTTLED,
+    WaitReason.IN_FLIGHT: Cause.IN_FLIGHT,
+    WaitReason.OUTAGE: Cause.OUTAGE,
+    WaitReason.CALLBACK: Cause.CALLBACK,
+}

@@ -1,0 +1,155 @@
+"""What can be wrong with an inbox, and the facts that the rules in `symptoms` and `obstacles` share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum, auto
+from typing import Any, NamedTuple
+
+from sqlalchemy import ColumnElement, select, true, union_all
+from sqlalchemy.orm import Session
+
+from restante.context import context
+from restante.models.accounts import Client, ClientStatus
+from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth
+
+
+class Trouble(StrEnum):
+    """A kind of finding. If an inbox has several, the one that is listed first names its diagnosis."""
+
+    REFUSED = auto()
+    ACCESS = auto()
+    UNANSWERABLE = auto()
+    FULL = auto()
+    CALLBACK = auto()
+    PAUSED = auto()
+    OUTAGE = auto()
+    FAILING = auto()
+    STUCK = auto()
+    OFFLINE = auto()
+    OVERDUE = auto()
+    DROPPED = auto()
+
+
+SYMPTOMS = (Trouble.FAILING, Trouble.OVERDUE, Trouble.DROPPED)
+
+
+class Finding(NamedTuple):
+    """One thing that is wrong with an inbox.
+
+    Attributes:
+        is_due: Returns whether members must be notified. It may query the database.
+        events: The number of events that it is about, if they were counted.
+        limit: The number that `events` is compared with: the completions of a failing inbox, or the
+            `max_pending` of a full one.
+        at: When an overdue or stuck event began to wait, or when an offline agent's first event expires.
+        event_id: The event that explains it.
+    """
+
+    trouble: Trouble
+    agent_id: bytes
+    is_due: Callable[[], bool]
+    events: int = 0
+    limit: int = 0
+    at: datetime | None = None
+    event_id: bytes | None = None
+
+
+def always() -> bool:
+    """Return True, for a finding of which members are notified at once."""
+    return True
+
+
+def never() -> bool:
+    """Return False, for a finding that only the console shows."""
+    return False
+
+
+class AgentSettings(NamedTuple):
+    """The settings of an agent that decide what is normal for its inbox."""
+
+    status: ClientStatus = ClientStatus.ACTIVE
+    paused: bool = False
+    answered_by_people: bool = False
+    max_pending: int | None = None
+
+    @property
+    def may_claim(self) -> bool:
+        """Whether the agent is active, and its own credentials handle its events."""
+        return self.status is ClientStatus.ACTIVE and not self.answered_by_people
+
+    @property
+    def may_work(self) -> bool:
+        """Whether the agent is active and not paused."""
+        return self.status is ClientStatus.ACTIVE and not self.paused
+
+
+_USUAL = AgentSettings()
+
+
+@dataclass
+class InboxSet:
+    """The inboxes to examine, within one transaction.
+
+    Attributes:
+        depths: The depths of those that have unfinished events.
+        tenant_id: Their tenant, or None for the inboxes of all tenants.
+        agent_ids: The ids of a few of the tenant's agents, or None for all.
+    """
+
+    session: Session
+    now: datetime
+    depths: Sequence[InboxDepth]
+    tenant_id: bytes | None = None
+    agent_ids: Collection[bytes] | None = None
+    _settings: dict[bytes, AgentSettings] | None = field(default=None, init=False)
+
+    def includes(
+        self, tenant_column: Any, agent_column: Any, among: Collection[bytes] | None = None
+    ) -> ColumnElement[bool]:
+        """Build the condition that a row belongs to one of the inboxes.
+
+        Args:
+            among: The only agents whose rows the caller needs. If they are many, the condition also
+                matches the others, because one statement is faster than several with lists of ids.
+        """
+        agent_ids = (
+            among if among is not None and len(among) <= INBOXES_PER_BATCH else self.agent_ids
+        )
+        if agent_ids is not None:
+            condition: ColumnElement[bool] = agent_column.in_(sorted(agent_ids))
+        else:
+            condition = true() if self.tenant_id is None else tenant_column == self.tenant_id
+        return condition
+
+    def get_settings(self, agent_id: bytes) -> AgentSettings:
+        """Return an agent's settings."""
+        return self.unusual_settings.get(agent_id, _USUAL)
+
+    @property
+    def unusual_settings(self) -> dict[bytes, AgentSettings]:
+        """The settings of the agents that differ from the defaults, by agent id."""
+        if self._settings is None:
+            self._settings = self._load_settings()
+        return self._settings
+
+    def _load_settings(self) -> dict[bytes, AgentSettings]:
+        has_own_limit = Client.max_pending < context(self.session).limits.max_pending
+        is_inactive = Client.status != ClientStatus.ACTIVE
+        agents = select(Client.principal_id, *Client.__table__.c[AgentSettings._fields]).where(
+            self.includes(Client.tenant_id, Client.principal_id)
+        )
+        query = union_all(
+            agents.where(is_inactive | Client.paused | Client.answered_by_people),
+            agents.where(has_own_limit),  # An index finds these.
+        )
+        return {id_: AgentSettings(*settings) for id_, *settings in self.session.execute(query)}
+
+
+def iter_batches(agent_ids: Collection[bytes]) -> Iterator[list[bytes]]:
+    """Yield the ids in sorted lists that are short enough for one statement."""
+    ids = sorted(agent_ids)
+    for start in range(0, len(ids), INBOXES_PER_BATCH):
+        yield ids[start : start + INBOXES_PER_BATCH]

@@ -1,0 +1,154 @@
+"""Test when a symptom causes a message, and that healthy agents and sleeping laptops cause none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import count
+
+import pytest
+
+from restante.notifications.presence import write_presence
+from restante.reporting.stats.counters import CounterBuffer
+from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.restante.member_notifications.team import ONE_ALERT, Team
+from tests.restante.reporting.operators import list_diagnoses
+from tests.support.factories import AgentInbox, pass_time
+from tests.support.jobs import make_job
+
+Handle = Callable[[AgentInbox], object]
+Run = Callable[..., None]
+
+
+@pytest.fixture
+def run(team: Team) -> Run:
+    """Return a function that lets agents work for some minutes, and sends the messages that are due."""
+    counters = CounterBuffer()
+    team.database.context.on_metrics = counters.observe
+    history = make_job("history", team.database, counters=counters)
+
+    def run_minutes(
+        minutes: int,
+        handle: Handle,
+        agents: Sequence[AgentInbox] = (team.worker,),
+        *,
+        step: int = 1,
+        is_seen: bool = True,
+    ) -> None:
+        for _ in range(minutes // step):
+            for agent in agents:
+                agent.run_due()
+                handle(agent)
+            if is_seen:
+                team.database.run(lambda s: write_presence(s, [agent.id for agent in agents]))
+            history.run_once()
+            pass_time(team.database, step * 60 - 20)
+            team.run(2, seconds=10)
+
+    return run_minutes
+
+
+def publish(agent: AgentInbox, events: int) -> None:
+    agent.publish_many([agent.publication()] * events)
+
+
+def fail_all(agent: AgentInbox) -> None:
+    for event in agent.take(limit=100):
+        agent.fail(event, delay=None)
+
+
+def complete_all(agent: AgentInbox) -> None:
+    for event in agent.take(limit=100):
+        agent.ack(event)
+
+
+def do_nothing(_agent: AgentInbox) -> None:
+    pass
+
+
+def test_fifty_failing_inboxes_cause_one_message_after_five_minutes(team: Team, run: Run) -> None:
+    agents = [team.tenant.agent() for _ in range(50)]
+    for agent in agents:
+        publish(agent, 5)
+    run(4, fail_all, agents, step=2)
+    assert team.receiver.titles == []
+    assert [each.trouble for each in list_diagnoses(team.worker)] == ["failing"] * 50
+    run(10, fail_all, agents, step=5)
+    assert team.receiver.titles == ["50 new items need attention"]
+    assert "Events failing (Fix the error, and then retry the events.)" in team.receiver.bodies[0]
+
+
+def test_failing_callback_agent_needs_no_requests_to_be_awake(team: Team, run: Run) -> None:
+    agent = team.tenant.agent(verbs=VERBS)
+    Hooks(team.database).active(agent)
+    publish(agent, 5)
+    run(7, fail_all, [agent], is_seen=False)
+    assert team.receiver.titles == [ONE_ALERT]
+
+
+@pytest.mark.parametrize("events_per_minute", [1, 40])
+def test_one_passing_failure_in_twenty_causes_no_alert(
+    team: Team, run: Run, events_per_minute: int
+) -> None:
+    numbers = count()
+
+    def handle(agent: AgentInbox) -> None:
+        assert list_diagnoses(agent) == []
+        publish(agent, events_per_minute)
+        for event in agent.take(limit=100):
+            if event.generation == 1 and next(numbers) % 20 == 0:
+                agent.fail(event, delay=None)
+            else:
+                agent.ack(event)
+
+    run(70 if events_per_minute == 1 else 7, handle)
+    assert team.receiver.titles == []
+
+
+def test_laptop_that_sleeps_with_ten_leases_causes_no_message(team: Team, run: Run) -> None:
+    publish(team.worker, 15)
+    team.worker.take(limit=10, lease_seconds=1_260)
+    run(20, do_nothing, step=5)
+    run(20, do_nothing, step=5, is_seen=False)
+    run(9 * 60, do_nothing, step=60, is_seen=False)
+    assert {"failing", "overdue"} <= list_diagnoses(team.worker)[0].findings.keys()
+    run(3, do_nothing)
+    run(3, complete_all)
+    assert (team.receiver.titles, list_diagnoses(team.worker)) == ([], [])
+
+
+@pytest.mark.parametrize(("others_complete", "titles"), [(False, [ONE_ALERT]), (True, [])])
+def test_hung_handler_is_reported_after_an_hour_without_a_completion(
+    team: Team, run: Run, titles: list[str], *, others_complete: bool
+) -> None:
+    team.worker.publish()
+    event = team.worker.take_one(lease_seconds=900)
+
+    def handle(agent: AgentInbox) -> None:
+        agent.renew(event, lease_seconds=900)
+        if others_complete:
+            agent.publish()
+            complete_all(agent)
+
+    run(50, handle, step=10)
+    assert team.receiver.titles == []
+    run(40, handle, step=10)
+    assert team.receiver.titles == titles
+    assert all("The handler may be hung" in body for body in team.receiver.bodies)
+    assert [list(each.findings)[-1] for each in list_diagnoses(team.worker)] == ["overdue"]
+
+
+def test_backlog_behind_a_reported_cause_is_not_reported_again(team: Team, run: Run) -> None:
+    team.worker.set_limits(paused=True)
+    publish(team.worker, 3)
+    run(90, do_nothing, step=10)
+    team.worker.set_limits(paused=False)
+    run(3, do_nothing)
+    assert team.receiver.titles == [ONE_ALERT]
+    assert "Paused" in team.receiver.bodies[0]
+
+
+def test_expired_event_causes_no_second_message(team: Team, run: Run) -> None:
+    team.worker.publish(expires_in_seconds=600)
+    run(60, do_nothing, step=5, is_seen=False)
+    assert [each.trouble for each in list_diagnoses(team.worker)] == ["dropped"]
+    assert team.receiver.titles == [ONE_ALERT]
