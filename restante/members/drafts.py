@@ -22,6 +22,9 @@ from restante.storage.clock import database_now
 DRAFT_LIFETIME = timedelta(minutes=30)
 MAX_DRAFTS = 8
 """The number of drafts per session. Saving another one deletes the oldest."""
+MAX_DRAFT_BYTES = 15 * 1024 * 1024
+"""The size of the fields as JSON. MySQL's column, and MariaDB's default packet, hold 16 MiB."""
+MAX_ACTION_LENGTH = 190
 
 
 @dataclass(frozen=True, slots=True)

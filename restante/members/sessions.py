@@ -315,6 +315,9 @@ def switch_member(
 ) -> str:
     """Switch the session to the same person's member in another tenant. Return the new cookie."""
     token = _update_with_new_token(session, signed_in, other, member_id=other.id)
+    # A saved form stays with its member, so that it cannot be submitted to the other tenant.
+    drafts = update(FormDraft).filter_by(session_id=signed_in.session_id)
+    session.execute(drafts.values(session_id=signed_in.member.id))
     _record(session, Action.SESSION_END, signed_in.member, signed_in.session_id, audit)
     reason = f"switched tenant (signed in with {signed_in.method})"
     _record(session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason)

@@ -47,8 +47,8 @@ EXPIRY_COLUMNS = (
     (auth.ServerKey.verifies_until, timedelta(0)),
     (SubscribeTicket.expires_at, timedelta(0)),
     (members.OidcTransaction.expires_at, timedelta(0)),
-    # For one day, a form from an expired session is saved for the member's next sign-in.
-    (members.MemberSession.expires_at, timedelta(days=1)),
+    # For one week, a form from an expired session is saved for the member's next sign-in.
+    (members.MemberSession.expires_at, timedelta(days=7)),
     (members.FormDraft.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.
     (auth.DeviceAuthorization.expires_at, timedelta(days=1)),

@@ -1,49 +1,99 @@
-"""Form input that is saved on the server between requests, so that it never appears in a URL."""
+"""Form input that is saved on the server between requests, so that it never appears in a URL.
+
+The guard saves any form that needs a new sign-in or sudo mode, but only if this module lists all
+of the form's fields. Never list a field that can hold a secret.
+"""
 
 from __future__ import annotations
 
+import re
+
+import orjson
 from flask import request, url_for
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.common.edit_form import FINGERPRINT_PREFIX, EditForm
+from blueprints.console.common.edit_form import FINGERPRINT_PREFIX
 from blueprints.console.common.responses import referring_page
 from blueprints.console.common.user import current_user
-from restante.members.drafts import Draft, read_draft, save_draft
+from restante.members.drafts import (
+    MAX_ACTION_LENGTH,
+    MAX_DRAFT_BYTES,
+    Draft,
+    read_draft,
+    save_draft,
+)
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
 
 DRAFT_FIELD = "draft"
+QUERY_FIELD = "?"
+"""The field of a draft that holds the query string of the form's action."""
+DEFAULT_LABEL = "Submit form"
 BULK_FORMS = {
     "redrive": "console.redrive.confirm",
     "discard": "console.redrive.confirm_discard",
 }
 """The endpoint of each bulk action's form. The forms share their input."""
-_SAVABLE_FIELDS = frozenset(
+INPUT_FIELDS = frozenset(
     {
-        *("audit_reason", "name", "email", "role", "scope", "unsigned", "step", "form_key"),
-        *("change", "agent", "grant", "shown", "project", "preset"),
-        *("new_project", "capabilities", "next", "requested", "client", "previous_grant"),
+        *("audit_reason", "typed", "name", "description", "slug", "email", "text"),
+        *("response", "proposal", "field-N", "answered_by"),
+        *("scope", "grant", "previous_grant", "new_project", "capabilities"),
+        *("recipient", "type", "title", "payload", "correlation_id", "ordering_key"),
+        *("delay_seconds", "cron", "timezone"),
+        *("max_in_flight", "max_pending", "max_claims_per_hour", "max_attempts", "max_hops"),
+        *("backoff", "backoff_max", "keep_payload_seconds", "allowed_origins", "redacted_paths"),
+        *("recipients", "types", "supersede_types", "ordering_key_pointer"),
+        *("signature_header", "type_from", "id_from", "title_from"),
     }
 )
-"""Fields that hold no secret. A form with any other field is not saved and must be typed again."""
+"""The fields that take time to fill in. A form that has one of them is worth saving."""
+_SAVABLE_FIELDS = INPUT_FIELDS | {
+    *("form_key", "next", "requested", "client", "copy_of", "decision", "lease", "scheme"),
+    *("role", "project", "preset", "unsigned", "force", "on_quarantine"),
+    *("keep_payload_seconds_unit", "require_signatures", "protocol_mcp", "protocol_a2a"),
+    *("include_own_messages", "allow_loops", "newest_push_only"),
+    *("event", "counted", "sender", "status", "since", "until"),
+}
+"""The input fields, and the hidden fields and choices that accompany them."""
+_OMITTED_FIELDS = ("csrf", "step")
+"""Without `step`, an amended payload is previewed again."""
 _BULK_DRAFT = "/quarantine"
 """The `action` that marks a draft as the input of a bulk form."""
 _BULK_FIELDS = frozenset({"audit_reason", "rollout", "force"})
+_NOT_FROM_URL = _BULK_FIELDS | {"csrf", "fault", "field"}
 
 
-def save_form(
-    session: Session, owner: SignedIn | Member, form: type[EditForm] | None
-) -> str | None:
-    """Save the submitted form, and return the draft's id. Return None if it may hold a secret.
+def save_form(session: Session, owner: SignedIn | Member, *, always: bool) -> str | None:
+    """Save the submitted form, and return the draft's id.
 
-    The fields of `form` and their fingerprints are known to hold no secret.
+    Args:
+        session: The open transaction.
+        owner: The session that owns the draft, or the member if the session has expired.
+        always: Save the form even if it has none of `INPUT_FIELDS`.
+
+    Returns:
+        None if the form has nothing to save, may hold a secret, or is too large.
+
     """
-    savable = _SAVABLE_FIELDS.union(form.list_names() if form else ())
-    fields = [(name, value) for name, value in request.form.items(multi=True) if name != "csrf"]
-    if any(name.removeprefix(FINGERPRINT_PREFIX) not in savable for name, _ in fields):
+    fields = [item for item in request.form.items(multi=True) if item[0] not in _OMITTED_FIELDS]
+    names = {
+        re.sub(r"^field-[0-9]+$", "field-N", name)
+        for name, _ in fields
+        if not name.startswith(FINGERPRINT_PREFIX)
+    }
+    if not names <= _SAVABLE_FIELDS or not (always or names & INPUT_FIELDS):
         return None
-    return save_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
+    if request.query_string:
+        fields.append((QUERY_FIELD, request.query_string.decode("ascii", "replace")))
+    return _save_if_it_fits(session, owner, Draft(request.path, referring_page(), tuple(fields)))
+
+
+def _save_if_it_fits(session: Session, owner: SignedIn | Member, draft: Draft) -> str | None:
+    if len(draft.action) > MAX_ACTION_LENGTH or len(orjson.dumps(draft.fields)) > MAX_DRAFT_BYTES:
+        return None
+    return save_draft(session, owner, draft)
 
 
 def save_bulk_form(session: Session, **extra: str) -> str:
@@ -52,20 +102,24 @@ def save_bulk_form(session: Session, **extra: str) -> str:
     return save_draft(session, current_user, Draft(_BULK_DRAFT, None, (*fields, *extra.items())))
 
 
+def is_bulk_form() -> bool:
+    """Return whether the request shows or submits the form of a bulk redrive or discard."""
+    return request.path in [url_for(endpoint, back=None) for endpoint in BULK_FORMS.values()]
+
+
 def save_interrupted_bulk_form(session: Session, member: Member) -> str | None:
     """Save a bulk form's input and selection after the session has expired.
 
     Returns:
-        The URL that resumes the form after sign-in, or None if the request is not a bulk form.
+        The URL that resumes the form after sign-in, or None if the form is too large.
 
     """
-    if request.path not in [url_for(endpoint, back=None) for endpoint in BULK_FORMS.values()]:
-        return None
-    submitted: MultiDict[str, str] = request.values
+    # Anyone can write a link, so a URL may select events, but must not fill in the form.
+    selection = [item for item in request.args.items(multi=True) if item[0] not in _NOT_FROM_URL]
     # A misspelled filter is saved too, because leaving it out would select more events.
-    fields = [(name, value) for name, value in submitted.items(multi=True) if name != "csrf"]
-    draft_id = save_draft(session, member, Draft(_BULK_DRAFT, None, tuple(fields)))
-    return f"{request.path}?{DRAFT_FIELD}={draft_id}"
+    fields = (*selection, *(item for item in request.form.items(multi=True) if item[0] != "csrf"))
+    draft_id = _save_if_it_fits(session, member, Draft(_BULK_DRAFT, None, fields))
+    return draft_id and f"{request.path}?{DRAFT_FIELD}={draft_id}"
 
 
 def load_bulk_form(session: Session) -> MultiDict[str, str]:

@@ -19,15 +19,13 @@ from blueprints.api_common import BodyLimit
 from blueprints.api_common.admission import admit_remembered
 from blueprints.api_common.auth import requires, signed_in
 from blueprints.api_common.call import read_form
-from blueprints.console.common import responses
+from blueprints.console.common import drafts, responses
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
-from blueprints.console.common.drafts import save_form, save_interrupted_bulk_form
-from blueprints.console.common.edit_form import EditForm
 from blueprints.console.common.user import current_user, reload_user
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
 from restante.errors import NotFound, RestanteError
-from restante.members.sessions import find_timed_out_member
+from restante.members.sessions import SignedIn, find_timed_out_member
 from restante.models.members import Member
 from restante.permissions import roles
 from restante_server.extensions import (
@@ -45,7 +43,7 @@ MAX_FORM_BYTES = 16 * 1024
 _SAFE_METHODS = ("GET", "HEAD")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 _PUBLIC_ID = re.compile(r"/([a-z]{2,4}_[0-9a-f]{32})(?=/|$)")
-_SUDO_FORM = "restante_sudo_form"
+_SAVED_FORM = "restante_saved_form"
 
 
 class WrongHost(RestanteError):
@@ -61,28 +59,27 @@ class SignedOut(CsrfFailed):
 
 
 @dataclass(frozen=True, slots=True)
-class SudoForm:
-    """A form that is saved while the member re-authenticates.
+class SavedForm:
+    """How a view's form is saved and resumed when the member must sign in or re-authenticate.
 
     Attributes:
         label: The text of the button that finally submits the form.
         resume: The endpoint that receives the saved form, if it is not the original one.
-        form: The class that declares its fields, if it has one.
+        always: Whether the form is saved even if it consists only of a button.
 
     """
 
     label: str
-    resume: str | None = None
-    form: type[EditForm] | None = None
+    resume: str | None
+    always: bool
 
 
 def permission_required(
     permission: roles.Permission | None,
     *,
     sudo_label: str | None = None,
-    draft_label: str | None = None,
+    draft_label: str = drafts.DEFAULT_LABEL,
     sudo_resume: str | None = None,
-    draft_form: type[EditForm] | None = None,
     own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
 ) -> Callable[[View], View]:
@@ -91,17 +88,16 @@ def permission_required(
     The view receives the database session, then the URL's variables. `current_user` is loaded in the
     same transaction, and again if the transaction is retried. An exception, including `abort`, rolls
     the transaction back. `PermissionDenied` is then written to the audit log, and `SudoRequired`
-    leads to re-authentication.
+    leads to re-authentication. In that case, or if the session has expired, the form's input is
+    saved as `drafts` describes, and is offered for submission afterwards.
 
     Args:
         permission: The permission that the member's role must include. Some permissions also
             require sudo mode, which is a recent re-authentication.
         sudo_label: Require sudo mode, and save the form while the member re-authenticates. The
             label is the text of the button that then submits the form.
-        draft_label: Like `sudo_label`, but do not require sudo mode. The form is saved if the
-            session has expired, or if the view raises `SudoRequired`.
+        draft_label: The text of that button for a form that does not require sudo mode.
         sudo_resume: The endpoint that receives the saved form instead of this view.
-        draft_form: The form whose fields may be saved. None of them may hold a secret.
         own_transactions: The view makes an outbound request or a long computation, which no
             transaction may wait for. It runs after the transaction, and receives no database session.
         max_bytes: The size limit of the form.
@@ -131,12 +127,13 @@ def permission_required(
                     run_transaction(functools.partial(_record_denial, error=error))
                 raise
             except roles.SudoRequired:
-                raise roles.SudoRequired(draft=run_transaction(_save_sudo_form)) from None
+                draft_id = run_transaction(lambda session: _save_form(session, current_user))
+                raise roles.SudoRequired(draft=draft_id) from None
             finally:
                 flask_login.logout_user()
 
-        if label := sudo_label or draft_label:
-            setattr(guarded, _SUDO_FORM, SudoForm(label, sudo_resume, draft_form))
+        form = SavedForm(sudo_label or draft_label, sudo_resume, always=sudo_label is not None)
+        setattr(guarded, _SAVED_FORM, form)
         return requires(signed_in(permission))(guarded)
 
     return decorate
@@ -157,11 +154,11 @@ def _record_denial(session: Session, error: RestanteError) -> None:
     record_refusal(session, tenant_id, audit, Action.REQUEST_REFUSE, target, reason=reason)
 
 
-def find_sudo_form(path: str) -> SudoForm | None:
-    """Return the sudo settings of the form that posts to `path`, or None if it has none."""
+def find_saved_form(path: str) -> SavedForm | None:
+    """Return how to resume the form that posts to `path`, or None if no guarded view takes it."""
     rule = responses.match_rule(path, "POST")
     view = None if rule is None else current_app.view_functions[rule.endpoint]
-    return getattr(view, _SUDO_FORM, None)
+    return getattr(view, _SAVED_FORM, None)
 
 
 def is_background_request() -> bool:
@@ -238,14 +235,10 @@ def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM
     )
 
 
-def _find_submitted_sudo_form() -> SudoForm | None:
-    return find_sudo_form(request.path) if request.method == "POST" else None
-
-
-def _save_sudo_form(session: Session) -> str | None:
-    """Save the submitted form if its view allows that, and return the draft's id."""
-    submitted = _find_submitted_sudo_form()
-    return None if submitted is None else save_form(session, current_user, submitted.form)
+def _save_form(session: Session, owner: SignedIn | Member) -> str | None:
+    """Save the submitted form, which has passed the CSRF check, and return the draft's id if any."""
+    form = find_saved_form(request.path) if request.method == "POST" else None
+    return None if form is None else drafts.save_form(session, owner, always=form.always)
 
 
 def _handle_invalid_session() -> Response:
@@ -258,11 +251,13 @@ def _handle_invalid_session() -> Response:
 
 def _save_interrupted_form(session: Session, member: Member) -> str | None:
     """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
-    if submitted := _find_submitted_sudo_form():
-        draft_id = save_form(session, member, submitted.form)
-        return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
-    if request.method == "POST" or responses.safe_next_url(request.full_path) is None:
-        return save_interrupted_bulk_form(session, member)
+    if not drafts.is_bulk_form():
+        draft_id = _save_form(session, member)
+        return draft_id and url_for("console.sudo.show_draft", draft_id=draft_id)
+    # A selection in a URL can be too long for `next`. Other sites must not cause it to be saved.
+    is_long_link = responses.safe_next_url(request.full_path) is None and is_same_origin()
+    if request.method == "POST" or is_long_link:
+        return drafts.save_interrupted_bulk_form(session, member)
     return None
 
 

@@ -55,7 +55,7 @@ def show(session: Session, assignment_id: str) -> Response:
 
 
 @blueprint.post("/assignments/<assignment_id>/cancel")
-@permission_required(Permission.EVENTS_CANCEL)
+@permission_required(Permission.EVENTS_CANCEL, draft_label="Cancel assignment")
 def cancel(session: Session, assignment_id: str) -> Response:
     """Cancel an assignment. An agent that has claimed its event is asked to stop."""
     if message := forms.check_reason():

@@ -236,7 +236,7 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE, draft_label="Remove agent")
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason and the typed name."""
     agent = load_inbox(session, agent_id).agent

@@ -68,7 +68,7 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/settings")
-@permission_required(Permission.AGENTS_WRITE, max_bytes=MAX_FORM_BYTES)
+@permission_required(Permission.AGENTS_WRITE, draft_label="Save settings", max_bytes=MAX_FORM_BYTES)
 def update(session: Session, agent_id: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     agent = lock_live_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent_id)

@@ -46,7 +46,7 @@ def confirm() -> Response:
 
 
 @blueprint.post("/events/cancel")
-@permission_required(Permission.EVENTS_CANCEL, own_transactions=True)
+@permission_required(Permission.EVENTS_CANCEL, draft_label="Cancel events", own_transactions=True)
 def start() -> Response:
     """Start the job. Events that were published after the dry run are not cancelled."""
     selection = _read_selection(request.form)

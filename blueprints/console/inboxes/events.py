@@ -108,7 +108,7 @@ def download(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/cancel")
-@permission_required(Permission.EVENTS_CANCEL)
+@permission_required(Permission.EVENTS_CANCEL, draft_label="Cancel event")
 def cancel(session: Session, event_id: str) -> Response:
     """Cancel an event. An agent that has claimed it is asked to stop, but its ack still wins."""
     if error := check_reason():
@@ -125,7 +125,7 @@ def cancel(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/republish")
-@permission_required(Permission.EVENTS_REDRIVE)
+@permission_required(Permission.EVENTS_REDRIVE, draft_label="Republish event")
 def republish_event(session: Session, event_id: str) -> Response:
     """Republish an event that expired at the end of the retention period, and redirect to the new event."""
     if error := check_reason():

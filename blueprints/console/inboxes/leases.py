@@ -42,7 +42,9 @@ def confirm(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/release")
-@permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
+@permission_required(
+    Permission.EVENTS_REDRIVE, draft_label="Release leases", max_bytes=BodyLimit.PAYLOAD_FORM
+)
 def release(session: Session, agent_id: str) -> Response:
     """Release the leases in the form. A claim that was made since then is never released."""
     agent, reason = load_inbox(session, agent_id).agent, forms.read_typed_reason()

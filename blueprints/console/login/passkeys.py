@@ -67,7 +67,7 @@ def create(session: Session) -> ResponseReturnValue:
 
 
 @blueprint.post("/account/passkeys/<passkey_id>/rename")
-@login_required
+@permission_required(None, draft_label="Rename passkey")
 def rename(session: Session, passkey_id: str) -> Response:
     """Rename a passkey."""
     name = request.form.get("name", "")

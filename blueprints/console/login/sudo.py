@@ -10,7 +10,8 @@ from werkzeug import Response
 from blueprints.api_common.auth import requires, signed_in
 from blueprints.console.common import current_user, login_required, responses
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie, set_cookie
-from blueprints.console.common.guard import check_public_request, find_sudo_form
+from blueprints.console.common.drafts import QUERY_FIELD
+from blueprints.console.common.guard import check_public_request, find_saved_form
 from blueprints.console.login.oidc import redirect_to_provider
 from blueprints.console.login.passkey_forms import (
     FAILURE_MESSAGES,
@@ -36,6 +37,10 @@ EDITABLE_FIELDS = {
     "audit_reason": "Reason (saved in the audit log)",
     "name": "Name",
     "email": "Email",
+    "description": "Description",
+    "response": "Your response",
+    "proposal": "Edited proposal",
+    "payload": "Payload",
 }
 """The labels of the saved fields that can still be edited before the form is submitted."""
 
@@ -101,16 +106,18 @@ def start_oidc() -> Response:
 @blueprint.get("/sign-in/again/kept/<draft_id>")
 @login_required
 def show_draft(session: Session, draft_id: str) -> str:
-    """Show the form that was saved before re-authentication, ready to be submitted."""
+    """Show the form that was saved before a sign-in or re-authentication, ready to be submitted."""
     draft = read_draft(session, current_user, draft_id)
-    form = None if draft is None else find_sudo_form(draft.action)
+    form = None if draft is None else find_saved_form(draft.action)
     if draft is None or form is None:
         raise NotFound
+    action = draft.action if form.resume is None else url_for(form.resume)
+    query = dict(draft.fields).get(QUERY_FIELD)
     return render_template(
         "console/login/resume_form.html",
         action_label=form.label,
-        action=draft.action if form.resume is None else url_for(form.resume),
-        fields=draft.fields,
+        action=f"{action}?{query}" if query else action,
+        fields=[field for field in draft.fields if field[0] != QUERY_FIELD],
         editable_fields=EDITABLE_FIELDS,
         back_url=draft.return_path or responses.home_url(),
     )
@@ -150,7 +157,7 @@ def _render_form(
     flow, next_url = app_state().oidc_flow, _next_url()
     draft_id = parse_draft_url(next_url)
     draft = None if draft_id is None else read_draft(session, current_user, draft_id)
-    form = None if draft is None else find_sudo_form(draft.action)
+    form = None if draft is None else find_saved_form(draft.action)
     html = render_template(
         "console/login/sudo.html",
         method=method,

@@ -101,7 +101,9 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/events/new")
-@permission_required(Permission.EVENTS_SEND, max_bytes=BodyLimit.PAYLOAD_FORM)
+@permission_required(
+    Permission.EVENTS_SEND, draft_label="Send event", max_bytes=BodyLimit.PAYLOAD_FORM
+)
 @submit_once
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""

@@ -34,9 +34,11 @@ blueprint = Blueprint("amend", __name__)
 
 
 @blueprint.post("/events/<event_id>/amend")
-@permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
+@permission_required(
+    Permission.EVENTS_REDRIVE, draft_label="Preview changes", max_bytes=BodyLimit.PAYLOAD_FORM
+)
 def single(session: Session, event_id: str) -> ResponseReturnValue:
-    """Open the editor, preview the change or apply it, depending on the field `step`."""
+    """Open the editor, or preview a submitted `payload`. With `step=go`, apply the change."""
     admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
@@ -56,8 +58,8 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         amended_payload=edited.encode("utf-8", "surrogatepass"),
     )
     needs_force = _needs_force(session, admin, order)
-    error, diff = None, None
-    if step not in ("check", "go"):
+    error, diff, is_edited = None, None, "payload" in request.form
+    if not is_edited:
         edited = original
     else:
         error = validate_json(edited, max_bytes=app_state().settings.payload_limit_bytes)
@@ -84,7 +86,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         error=forms.FormError(error) if error else None,
         needs_force=needs_force,
         force=order.force,
-        checked=step in ("check", "go"),
+        checked=is_edited,
         diff=diff,
         names=load_names(session, [event.recipient_id]),
     )

@@ -55,7 +55,9 @@ def show(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/questions/<event_id>")
-@permission_required(Permission.EVENTS_READ, max_bytes=BodyLimit.PAYLOAD_FORM)
+@permission_required(
+    Permission.EVENTS_READ, draft_label="Send answer", max_bytes=BodyLimit.PAYLOAD_FORM
+)
 def answer(session: Session, event_id: str) -> Response:
     """Save an answer, and go on to the next question."""
     person, raw_id = current_user.member, decode_id(Prefix.EVENT, event_id)

@@ -49,7 +49,6 @@ def new(session: Session) -> Response:
 @permission_required(
     Permission.ANSWERERS_WRITE,
     sudo_label="Create question inbox",
-    draft_form=QuestionInboxForm,
     max_bytes=MAX_FORM_BYTES,
 )
 @submit_once
@@ -72,7 +71,6 @@ def create(session: Session) -> Response:
 @permission_required(
     Permission.ANSWERERS_WRITE,
     sudo_label="Save people",
-    draft_form=AnswerersForm,
     max_bytes=MAX_FORM_BYTES,
 )
 def update_answerers(session: Session, agent_id: str) -> Response:

@@ -97,7 +97,9 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/schedules/new")
-@permission_required(Permission.SCHEDULES_MANAGE, max_bytes=BodyLimit.PAYLOAD_FORM)
+@permission_required(
+    Permission.SCHEDULES_MANAGE, draft_label="Create schedule", max_bytes=BodyLimit.PAYLOAD_FORM
+)
 @submit_once
 def create(session: Session) -> Response:
     """Create the schedule once, and open its page."""
@@ -124,7 +126,7 @@ def show_payload(session: Session, schedule_id: str) -> Response:
 
 
 @blueprint.post("/schedules/<schedule_id>/time")
-@permission_required(Permission.SCHEDULES_MANAGE)
+@permission_required(Permission.SCHEDULES_MANAGE, draft_label="Save time")
 def change_time(session: Session, schedule_id: str) -> Response:
     """Save the edited expression and time zone."""
     admin, audit, raw_id = current_user.admin, current_user.origin, _decode(schedule_id)

@@ -62,7 +62,7 @@ class RecipientsField(ListField):
 
 
 class SourceForm(edit_form.EditForm):
-    """A source's settings. The form is saved in drafts, so it must not have a field for a secret."""
+    """A source's settings."""
 
     name = edit_form.TextField()
     project = edit_form.TextField()
@@ -118,7 +118,6 @@ def new(session: Session) -> Response:
 @permission_required(
     Permission.SOURCES_WRITE,
     sudo_label="Create source",
-    draft_form=NewSourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
 @submit_once
@@ -175,7 +174,6 @@ def edit(session: Session, source_id: str) -> Response:
 @permission_required(
     Permission.SOURCES_WRITE,
     sudo_label="Save source",
-    draft_form=SourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
 def update(session: Session, source_id: str) -> Response:

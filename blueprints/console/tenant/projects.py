@@ -112,7 +112,7 @@ def index(session: Session) -> Response:
 
 
 @blueprint.post("/projects")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE, draft_label="Create project")
 @submit_once
 def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
@@ -135,7 +135,7 @@ def show(session: Session, slug: str) -> Response:
 
 
 @blueprint.post("/projects/<slug>")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE, draft_label="Save settings")
 def update(session: Session, slug: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     project = projects.read_project(session, current_user.admin, slug, locked=True)

@@ -52,7 +52,9 @@ def index(session: Session) -> Response:
 
 
 @blueprint.post("/settings")
-@permission_required(Permission.SETTINGS_WRITE, max_bytes=MAX_FORM_BYTES)
+@permission_required(
+    Permission.SETTINGS_WRITE, draft_label="Save settings", max_bytes=MAX_FORM_BYTES
+)
 def update(session: Session) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     settings = read_settings(session, current_user.admin, locked=True)

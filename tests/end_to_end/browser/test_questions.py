@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import re
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from restante.models.members import Role
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
-from tests.end_to_end.browser.navigation import open_tab
+from tests.end_to_end.browser.navigation import open_tab, press
+from tests.end_to_end.browser.passkeys import age_sessions
 from tests.end_to_end.browser.seeded_server import TENANT, ask_about_review, seeded_server
 from tests.support.programs.axe_core import found_by, script
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -103,3 +106,27 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
             "cc": None,
         }
         assert values == [payloads[0]["proposal"], edited, "Road"]
+
+
+@pytest.mark.timeout(200)
+def test_typed_response_survives_a_new_sign_in(browser: Browser, tmp_path: Path) -> None:
+    with seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server:
+        world, member, text = server.world, server.members[Role.OPERATOR], "\nBy rail,\nplease."
+        asker, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
+        change(administrator(world, TENANT), inbox, answered_by=[member.email])
+        event_id = ask(asker, inbox, {"text": "Which carrier?"}, project="billing")
+        with server.context(browser, Role.OPERATOR) as context:
+            page = open_tab(context)
+            page.goto(f"/questions/{event_id}")
+            page.get_by_label("Your response").fill(text)
+            age_sessions(world.state.database, timedelta(hours=1))
+            expect(page.get_by_text("Your session has ended.")).to_be_visible()
+            press(page, "Send response")
+            expect(page.get_by_text("Your form is saved")).to_be_visible()
+            link = server.run(lambda s: create_link(s, member, LinkPurpose.SIGN_IN))
+            page.goto(f"/sign-in/{link}")
+            press(page, "Sign in")
+            expect(page.get_by_label("Your response")).to_have_value(text)
+            press(page, "Send answer")
+            expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
+        assert asker.get(f"events/{event_id}").json["result"]["value"].strip() == text.strip()

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import select
 
 from blueprints.api_common.auth import find_access
-from blueprints.console.common.guard import find_sudo_form
+from blueprints.console.common.guard import find_saved_form
 from restante.models.members import FormDraft, Member, Role
 from restante.permissions.roles import RULES
 from tests.blueprints.console.support.browser import (
@@ -26,12 +26,8 @@ INVITE = "/members/invite"
 OTHER_SAVED_FORMS = {
     "/account/device-link",
     "/account/passkeys/<passkey_id>/remove",
-    "/callbacks/<callback_id>/reject",
-    "/callbacks/<callback_id>/suspend",
-    "/scopes/apply",
-    "/scopes/preview",
 }
-"""The forms that can be saved and resumed, although their permission requires no sudo mode."""
+"""The forms that require sudo mode, although their permission does not."""
 
 
 @pytest.fixture
@@ -147,6 +143,19 @@ def test_form_is_restored_after_oidc_reauthentication(visitor: Visitor, world: W
     assert 'value="new@example.com"' in visitor.get(wanted).text
 
 
+def test_form_is_restored_after_a_new_oidc_sign_in(visitor: Visitor, world: World) -> None:
+    invited(world)
+    visitor.sign_in()
+    visitor.get("/account")
+    visitor.pass_time(3600)
+    location = visitor.post("/projects", slug="billing").headers["Location"]
+    visitor.get(location)
+    wanted = parse_qs(urlsplit(location).query)["next"][0]
+    url = visitor.onward(visitor.post("/sign-in/oidc", next=wanted))
+    assert visitor.come_back(visitor.provider.approve(url)).headers["Location"] == wanted
+    assert 'value="billing"' in visitor.get(wanted).text
+
+
 def test_every_sudo_form_has_a_label(world: World) -> None:
     sensitive = {
         rule.rule
@@ -161,7 +170,7 @@ def test_every_sudo_form_has_a_label(world: World) -> None:
         labelled = {
             rule.rule
             for rule, _ in list_rules(world, "POST")
-            if find_sudo_form(placeholder_url(rule))
+            if (form := find_saved_form(placeholder_url(rule))) and form.always
         }
     # A consent is not saved. The admin returns to the page that names the client and its hosts.
     sensitive.remove("/consent/<draft_id>")
