@@ -29,13 +29,13 @@ class Series:
     Attributes:
         style: The name of the line's color and dash pattern in `charts.css`.
         values: One value for each point. None is a gap.
-        summary: The value in the legend.
+        summary: The value in the legend, if the chart has a `summary_label`.
     """
 
     label: str
     style: str
     values: Sequence[float | None]
-    summary: float | None
+    summary: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,8 @@ class Chart:
     Attributes:
         kind: `depth` and `count` are numbers of events, at the end of a step and during a step.
             `age` and `latency` are seconds, on a linear and on a logarithmic axis.
-        summary_label: What the values in the legend are, such as "Total".
+        summary_label: What the values in the legend are, such as "Total". A chart of samples
+            has none, because its last sample would contradict the current counts beside it.
     """
 
     title: str
@@ -141,12 +142,10 @@ def load_charts(
 def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
     """Return all charts by name. `latency` is empty for an inbox, which has no histogram."""
     total = time_series.sum_counts(points)
-    # The current step can have counts before it has a sample.
-    latest = next((point.sample for point in reversed(points) if point.sample), None)
 
     def sampled(label: str, style: str, attribute: str) -> Series:
         values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]
-        return Series(label, style, values, attrgetter(attribute)(latest) if latest else None)
+        return Series(label, style, values)
 
     def counted(label: str, style: str, read: Callable[[ActivityCounts], float | None]) -> Series:
         values = [read(p.counts) if p.counts else None for p in points]
@@ -175,10 +174,10 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
         for rank in (50, 95, 99)
     ]
     return {
-        "depth": Chart("Inbox depth", "depth", "Last sample", depth),
+        "depth": Chart("Inbox depth", "depth", "", depth),
         "throughput": Chart("Arrivals and completions", "count", "Total", throughput),
         "failures": Chart("Failures", "count", "Total", failures),
-        "age": Chart("Oldest pending event", "age", "Last sample", age),
+        "age": Chart("Oldest pending event", "age", "", age),
         "latency": Chart("End-to-end latency", "latency", "Overall", latency),
     }
 

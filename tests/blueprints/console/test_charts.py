@@ -33,18 +33,20 @@ def read_column(browser: Browser, chart: str, column: int) -> list[str]:
     return [row.all("td")[column].text for row in rows]
 
 
-def test_legend_shows_the_last_sample_until_the_next_is_taken(
+def test_legend_has_no_sample_that_could_contradict_the_tiles(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     alice.publish(bob)
-    sample(world)
+    sample(world, after_seconds=5)
     world.pass_time(60)
     alice.publish(bob)
     complete(bob, 1)
     make_job("history", world.state.database, counters=world.state.counters).run_once()
     browser = signed_in(world)
     browser.get("/overview?range=1h")
-    assert read_legend(browser, "depth")[0] == "Pending 1"
+    assert read_legend(browser, "depth") == ["Pending", "In progress", "Scheduled", "Quarantined"]
+    browser.get(f"/inboxes/{bob.id}/metrics")
+    assert read_legend(browser, "age") == ["Age"]
 
 
 @pytest.mark.slow
@@ -58,10 +60,7 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
     for path in ("/overview", f"/inboxes/{bob.id}/metrics"):
         for name in RANGES:
             browser.get(f"{path}?range={name}&project=main")
-            assert read_legend(browser, "depth") == [
-                *("Pending 3", "In progress 0", "Scheduled 0", "Quarantined 1")
-            ]
-            assert browser.page.one("div", id="depth-data").text.endswith("Last sample")
+            assert [read_column(browser, "depth", n)[0] for n in range(4)] == ["3", "0", "0", "1"]
             assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
             assert read_legend(browser, "failures") == [
                 *("Failed attempts 1", "Expired leases 0", "Callback errors 0", "Quarantined 1")
