@@ -64,7 +64,7 @@ class AgentPage:
 TABS = {
     "Inbox": (
         AgentPage("inbox", "Events", "console.inboxes.show"),
-        AgentPage("in-flight", "In progress", "console.agent.in_flight"),
+        AgentPage("in-flight", "Leases", "console.agent.in_flight"),
         AgentPage("memory", "Memory", "console.agent.memory"),
     ),
     "Activity": (

@@ -24,7 +24,8 @@ def read_minutes(browser: Browser, agent: Caller, event_id: str, status: str) ->
         browser.get(path)
         texts = [span.text for span in browser.page.all("span", **{"class": "duration"})]
         found.append([re.sub(r"\s\d+\ss\b", "", text) for text in texts])
-    assert found[0] == found[1] == found[2]
+    # In a list, the time of arrival already says how long an event has been waiting.
+    assert [text for text in found[0] if not text.startswith("Waiting")] == found[1] == found[2]
     return found[0]
 
 

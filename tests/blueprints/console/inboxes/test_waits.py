@@ -174,8 +174,12 @@ def test_agent_without_a_stream_shows_when_it_was_last_seen(
     assert "Worker last active" not in read(admin, path)
     scene.agent.claim()
     save_presence(world)
-    assert "Worker last active" in read(admin, path)
+    assert "Worker last active" not in read(admin, path), "It would repeat the time."
     assert admin.page.one("span", id="presence").text.startswith("Last seen")
+    world.pass_time(300)
+    scene.agent.get("A/inbox/claims")
+    save_presence(world)
+    assert "Worker last active 5 min ago" in read(admin, path)
 
 
 def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scene) -> None:
