@@ -74,7 +74,7 @@ _EVENT_VALUES = {
     "type": ("Event types", "console.events.index"),
     "correlation_id": ("Conversations", "console.conversations.show"),
     "ordering_key": ("Ordering keys", "console.events.index"),
-    "sender": ("Events by producer", "console.events.index"),
+    "sender": ("Events by sender", "console.events.index"),
 }
 
 
@@ -101,7 +101,7 @@ def index(session: Session) -> ResponseReturnValue:
     token = request.args.get("page")
     groups, scanned_to = _search_groups(session, query, MAX_RESULTS + 1, token)
     texts = {result.text for results in groups.values() for result in results}
-    if texts == {query} and groups.keys() - {"Events by producer"} == {"Agents"}:
+    if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
         return redirect(groups["Agents"][0].url, 303)
     if list(groups) == ["Events"] and len(groups["Events"]) == 1:
         return redirect(groups["Events"][0].url, 303)

@@ -25,8 +25,8 @@ REASON_LABELS = {
     "loop": "Loop limit reached",
 }
 FILTER_LABELS = {
-    "recipient": "Inbox",
-    "sender": "Producer",
+    "recipient": "Recipient",
+    "sender": "Sender",
     "project": "Project",
     "type": "Type",
     "correlation_id": "Correlation ID",

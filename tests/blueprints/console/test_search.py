@@ -34,7 +34,7 @@ def test_search_finds_parts_of_names_and_event_fields(
         ("DER-7", {"Conversations": ["Order-77"]}),
         ("t/9", {"Ordering keys": ["acct/9"]}),
         ("acct", {"Ordering keys": ["acct/9"]}),
-        ("bo", {"Agents": ["bob"], "Events by producer": ["bob"]}),
+        ("bo", {"Agents": ["bob"], "Events by sender": ["bob"]}),
         ("othe", {"Projects": ["other"]}),
         ("e_schema", {"Errors": ["E_SCHEMA no currency"]}),
         ("CURRENCY", {"Errors": ["E_SCHEMA no currency"]}),

@@ -41,7 +41,7 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
     assert read_totals(browser) == {"Events to redrive": "2"}
     assert (
         browser.page.one("p", **{"class": "breakdown"}).text
-        == "Events by inbox alice 2 Never connected"
+        == "Events by recipient alice 2 Never connected"
     )
     assert f"/events/{ids[0]}" in links(browser, "/events/")
     assert (
