@@ -27,6 +27,18 @@ def test_empty_quarantine_shows_an_explanation(world: World) -> None:
     assert "/quarantine" in links(browser, "/quarantine")
 
 
+@pytest.mark.parametrize("path", ["/quarantine", "/quarantine/events"])
+def test_only_search_box_finds_a_word_of_an_error(world: World, alice: Caller, path: str) -> None:
+    quarantine_events(alice, alice, "KeyError: 'currency'")
+    browser = signed_in(world)
+    browser.get(path)
+    filters = browser.page.one("form", **{"class": "filters"})
+    assert filters.all("span", **{"class": "search"}) == []
+    assert filters.one("summary", id="chip-code").text == "Error code"
+    browser.get("/search?q=currency")
+    assert links(browser, "/quarantine/causes/")
+
+
 def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob: Caller) -> None:
     add_colleague(world)
     ids = quarantine_events(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
