@@ -24,6 +24,21 @@ def test_reject_needs_confirmation_and_warns_it_is_final(webhook: CallbackSetup)
     assert "Reject" not in webhook.admin.page.buttons()
 
 
+def test_active_callback_asks_for_a_reason_only_after_an_action_is_selected(
+    webhook: CallbackSetup,
+) -> None:
+    callback_id, admin = webhook.approve_new(), webhook.admin
+    webhook.page(callback_id)
+    panel = admin.page.one("div", id="decision")
+    folded = [item for item in panel.all("details") if "open" not in item.attributes]
+    assert [item.one("summary").text for item in folded] == ["Reject…", "Suspend…"]
+    assert panel.all("textarea") == [item.one("textarea") for item in folded]
+    admin.send(f"/callbacks/{callback_id}/suspend", audit_reason="x" * 3_000)
+    reopened = admin.page.one("div", id="decision").one("details", open="")
+    assert reopened.one("summary").text == "Suspend…"
+    assert "xxx" in reopened.one("textarea").text
+
+
 def test_approval_reminder_is_shown_only_to_admins(webhook: CallbackSetup, world: World) -> None:
     registered(webhook.agent)
     for browser, expected in (
