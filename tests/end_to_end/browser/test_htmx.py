@@ -11,11 +11,13 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.blueprints.console.support.callbacks import add_attempts
+from tests.blueprints.support.events import settle_next
 from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.passkeys import age_sessions
 from tests.end_to_end.browser.polling import pause_timers, poll
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
+from tests.support.world import verbs
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -143,6 +145,18 @@ def test_denied_poll_is_shown_and_not_repeated(page: Page) -> None:
     assert poll(page)
     expect(page.get_by_text("This page is no longer available.")).to_be_visible()
     assert not poll(page)
+
+
+def test_stack_trace_scrolls_instead_of_wrapping(server: SeededServer, page: Page) -> None:
+    page.set_viewport_size({"width": 390, "height": 800})
+    agent = server.world.agent(TENANT, "tracer", verbs("research"))
+    event_id = agent.publish(agent, project="research")[0]["event_id"]
+    code = "total = sum(line.amount for line in invoice.lines) * rates[invoice.currency]"
+    trace = f'Traceback (most recent call last):\n  File "a.py", line 1\n    {code}\nKeyError: 1'
+    settle_next(agent, "release", error={"code": "KeyError", "message": trace})
+    page.goto(f"/events/{event_id}")
+    assert page.locator("#last-error pre").evaluate("pre => pre.scrollWidth > pre.clientWidth")
+    assert page.evaluate("document.documentElement.scrollWidth") <= 390
 
 
 def test_ended_session_leads_to_sign_in(server: SeededServer, page: Page) -> None:
