@@ -72,6 +72,13 @@
     return isCurrent ? "live" : "paused";
   };
 
+  /* Return the heading of the console's own error page. Any other response comes from a proxy. */
+  const describeFailure = (xhr) => {
+    const page = new DOMParser().parseFromString(xhr.responseText, "text/html");
+    const heading = xhr.getResponseHeader("Restante-Version") && page.querySelector("h1")?.textContent;
+    return `${heading || "The server cannot be reached"}.`;
+  };
+
   const showStatus = (status) => {
     for (const element of all(document, "[data-poll-status]")) element.hidden = element.dataset.pollStatus !== status;
     if (status !== "live") return;
@@ -105,6 +112,7 @@
     if (!isPoll(event)) return;
     const { status } = event.detail.xhr;
     isStopped = status === 403; // Each denied request is written to the audit log.
+    if (status !== 200) document.getElementById("poll-failure").textContent = describeFailure(event.detail.xhr);
     showStatus(status === 200 ? update(event.detail.xhr) : (FAILURES[status] ?? "offline"));
   });
   document.addEventListener("DOMContentLoaded", () => showStatus("live"));

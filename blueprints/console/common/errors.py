@@ -20,7 +20,7 @@ from blueprints.console.common.return_link import find_return_url
 from blueprints.console.login.sudo import sudo_url
 from restante import errors
 from restante.permissions.roles import PermissionDenied, SudoRequired
-from restante.storage.failures import is_database_refusal
+from restante.storage.failures import Refusal, classify, is_database_refusal
 from restante_server.extensions import app_state, htmx
 
 API_PREFIXES = ("/api/", "/oauth/", "/.well-known/", "/health/", "/metrics")
@@ -56,7 +56,13 @@ _BY_EXCEPTION: dict[type[Exception], ErrorPage] = {
     errors.Overloaded: ErrorPage(
         503, "Server is busy", "Nothing was changed. Try again in a moment."
     ),
+    errors.OutcomeUnknown: ErrorPage(
+        503,
+        "The database did not confirm the request",
+        "A change may or may not have been made. Check before you try again.",
+    ),
 }
+_BUSY = (None, Refusal.CONFLICT, Refusal.LIMIT)
 _SERVER_ERROR = ErrorPage(
     500,
     "Server error",
@@ -130,7 +136,19 @@ def _choose_error_page(error: Exception) -> ErrorPage:
         return ErrorPage(409, "Limit reached", error.detail)
     if isinstance(error, HTTPException):
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
-    if is_database_refusal(error):
-        return _BY_EXCEPTION[errors.Overloaded]
+    if isinstance(error, errors.Overloaded) or is_database_refusal(error):
+        return _describe_database_error(error)
     pages = (_BY_EXCEPTION[base] for base in type(error).__mro__ if base in _BY_EXCEPTION)
     return next(pages, _SERVER_ERROR)
+
+
+def _describe_database_error(error: Exception) -> ErrorPage:
+    """Report load as "busy", and a database that does not work with the API's message."""
+    if isinstance(error, errors.CommitsLost):
+        detail = error.detail
+    elif classify(error.__cause__ if isinstance(error, errors.Overloaded) else error) in _BUSY:
+        return _BY_EXCEPTION[errors.Overloaded]
+    else:
+        detail = errors.Overloaded().detail
+    title, _, text = detail.partition(". ")
+    return ErrorPage(503, title, text)

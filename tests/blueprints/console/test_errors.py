@@ -11,7 +11,7 @@ from flask import Flask
 from sqlalchemy.exc import OperationalError
 
 from app import create_app
-from restante.errors import Overloaded
+from restante.errors import CommitsLost, OutcomeUnknown, Overloaded
 from restante.models.members import Role
 from restante.storage.transaction import Database
 from restante_server.config import Settings
@@ -68,22 +68,43 @@ def test_4xx_pages_reveal_no_internals(world: World) -> None:
     assert_safe_error_page(browser, 403)
 
 
-@pytest.mark.parametrize("lost", [True, False], ids=["lost connection", "no slot"])
-def test_database_outage_returns_a_503_page(
-    world: World, monkeypatch: pytest.MonkeyPatch, *, lost: bool
+def fail_because_of(code: int) -> Overloaded:
+    """Return the error that a transaction raises after MySQL has refused its last attempt."""
+    error = Overloaded()
+    error.__cause__ = OperationalError("SELECT swordfish", {}, Exception(code, "swordfish"))
+    return error
+
+
+DOWN = "The database is busy or unavailable"
+LOST_CONNECTION = OperationalError(
+    "SELECT swordfish", {}, Exception("swordfish"), connection_invalidated=True
+)
+
+
+@pytest.mark.parametrize(
+    ("error", "heading"),
+    [
+        (LOST_CONNECTION, DOWN),
+        (fail_because_of(2003), DOWN),
+        (CommitsLost(), "The database lost recent changes and is waiting for an administrator"),
+        (OutcomeUnknown(), "The database did not confirm the request"),
+        (fail_because_of(1205), "Server is busy"),
+        (fail_because_of(1040), "Server is busy"),
+        (Overloaded(), "Server is busy"),
+    ],
+    ids=["lost", "stopped", "lost commits", "commit", "lock wait", "no connection", "no slot"],
+)
+def test_503_page_tells_a_database_outage_from_load(
+    world: World, monkeypatch: pytest.MonkeyPatch, error: Exception, heading: str
 ) -> None:
     def fail(*_: object, **__: object) -> None:
-        if not lost:
-            raise Overloaded
-        raise OperationalError(
-            "SELECT swordfish", {}, Exception("swordfish"), connection_invalidated=True
-        )
+        raise error
 
     browser = signed_in(world)
     monkeypatch.setattr(Database, "run", fail)
     browser.get("/account")
     assert_safe_error_page(browser, 503)
-    assert "Try again in a moment" in browser.page.text
+    assert browser.heading == heading
     assert int(browser.answer.headers["Retry-After"]) >= 1
 
 

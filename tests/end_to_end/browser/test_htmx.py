@@ -9,7 +9,9 @@ from secrets import token_hex
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
+from sqlalchemy.exc import OperationalError
 
+from blueprints.console.common import guard
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.support.events import settle_next
 from tests.end_to_end.browser.navigation import open_tab
@@ -145,6 +147,31 @@ def test_denied_poll_is_shown_and_not_repeated(page: Page) -> None:
     assert poll(page)
     expect(page.get_by_text("This page is no longer available.")).to_be_visible()
     assert not poll(page)
+
+
+def test_banner_names_the_database_when_it_is_down(
+    server: SeededServer, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OperationalError("SELECT 1", {}, Exception(2003, "Connection refused"))
+
+    open_paused(page, "/inboxes")
+    banner = page.locator("[data-poll-status=offline]")
+    with monkeypatch.context() as patch:
+        patch.setattr(guard, "run_transaction", fail)
+        client = server.world.app.test_client(use_cookies=False)
+        error = client.get(
+            "/inboxes", base_url=server.url, headers={"Cookie": "restante-session=x"}
+        )
+    response = {"status": error.status_code, "headers": dict(error.headers), "body": error.text}
+    page.route("**/inboxes", lambda route: route.fulfill(**response), times=1)
+    assert poll(page)
+    expect(banner).to_contain_text("The database is busy or unavailable.")
+    page.route("**/inboxes", lambda route: route.fulfill(status=503, body="<h1>Proxy"), times=1)
+    assert poll(page)
+    expect(banner).to_contain_text("The server cannot be reached.")
+    assert poll(page)
+    expect(banner).to_be_hidden()
 
 
 def test_stack_trace_scrolls_instead_of_wrapping(server: SeededServer, page: Page) -> None:
