@@ -201,13 +201,16 @@ def find_stuck_events(inboxes: InboxSet) -> list[Finding]:
 
 
 def find_offline(inboxes: InboxSet, symptoms: Sequence[Finding]) -> list[Finding]:
-    """Find the offline agents whose events are overdue or expire soon. Only an expiry is urgent."""
+    """Find the offline agents whose pending events are overdue or expire soon. Only an expiry is urgent."""
     session = inboxes.session
-    overdue = [each.agent_id for each in symptoms if each.trouble is Trouble.OVERDUE]
-    timed = list_with_near_timers(inboxes) if inboxes.depths else set()
-    timed = {
-        d.recipient_id for d in inboxes.depths if d.recipient_id in timed and _list_projects(d)
-    }
+    waiting = {depth.recipient_id: depth for depth in inboxes.depths if depth.pending_groups}
+    overdue = [
+        each.agent_id
+        for each in symptoms
+        if each.trouble is Trouble.OVERDUE and each.agent_id in waiting
+    ]
+    timed = list_with_near_timers(inboxes) & waiting.keys() if waiting else set()
+    timed = {agent_id for agent_id in timed if _list_projects(waiting[agent_id])}
     if not (candidates := timed.union(overdue)):
         return []
     has_callback = select(Callback.callback_id).where(

@@ -142,6 +142,7 @@ def test_scheduled_event_is_overdue_if_maintenance_has_stopped(
 ) -> None:
     ci.publish(bob, delay_seconds=60)
     world.pass_time(2 * HOUR)
+    assert list_alerts(world) == ["bob has overdue events"]
     assert "Overdue" in read_row(world)
     assert "An event has waited for 1 h" in read_notice(world, bob)
 
