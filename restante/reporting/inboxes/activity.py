@@ -18,6 +18,7 @@ from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import Presence
 from restante.models.stats import InboxHistory
 from restante.models.types import not_null
+from restante.notifications.presence import SLEEP_GAP
 from restante.reporting.inboxes.findings import iter_batches
 from restante.reporting.stats.slots import MINUTE, slot_start
 
@@ -42,6 +43,19 @@ class AwakePeriods:
         """Return whether a day has passed since a time, or the agent has been awake for long enough."""
         woke_at, awake_at = self._get_period(agent_id)
         return self.now - since >= MAX_WAIT or awake_at - max(since, woke_at) >= awake_for
+
+    def has_stalled(
+        self, agent_id: bytes, since: datetime, awake_for: timedelta, *, min_completions: int
+    ) -> bool:
+        """Return whether an agent is awake, and has been for long enough with too few completions.
+
+        The period ends with its last request, because an agent that has gone to sleep completes nothing.
+        """
+        woke_at, awake_at = self._get_period(agent_id)
+        if self.now - awake_at >= SLEEP_GAP or awake_at - max(since, woke_at) < awake_for:
+            return False
+        completed = count_completions(self.session, [agent_id], awake_at - awake_for)
+        return completed[agent_id] < min_completions
 
     def _get_period(self, agent_id: bytes) -> tuple[datetime, datetime]:
         if self._periods is None:

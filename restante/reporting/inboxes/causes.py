@@ -41,7 +41,7 @@ class CauseText(NamedTuple):
 
 CAUSE_TEXTS: Mapping[Cause, CauseText] = {
     Cause.REFUSED: CauseText(
-        "The server refuses the agent's requests.", "Its page says what to change."
+        "The server refuses the agent's requests.", "The agent's page has the remedy."
     ),
     Cause.ACCESS: CauseText(
         "The agent is disabled, or lacks a credential or the claim scope.",
@@ -54,7 +54,9 @@ CAUSE_TEXTS: Mapping[Cause, CauseText] = {
         "A project that reaches its limit rejects new events.",
         "Let the agent catch up, cancel events, or raise the limit.",
     ),
-    Cause.CALLBACK: CauseText("The callback is not delivering.", "Its page says what to change."),
+    Cause.CALLBACK: CauseText(
+        "The callback is not delivering.", "The agent's page has the remedy."
+    ),
     Cause.PAUSED: CauseText("The inbox is paused.", "Resume it when the agent may work again."),
     Cause.OUTAGE: CauseText("The handler reports an outage.", "Restore the service that it needs."),
     Cause.STUCK: CauseText(
@@ -76,13 +78,15 @@ CAUSE_TEXTS: Mapping[Cause, CauseText] = {
     ),
     Cause.OFFLINE: CauseText("No worker is connected.", "Start a worker, or wake its machine."),
     Cause.BUSY: CauseText(
-        "The agent is busy with other events.", "Add workers, or raise their concurrency."
+        "The agent is busy with earlier events, or with those of a higher priority.",
+        "Add workers, or raise their concurrency.",
     ),
     Cause.IDLE: CauseText(
-        "The agent is connected, but has not claimed the event.",
+        "The agent is online, but has not claimed the event.",
         "Check its log, and which projects it listens to.",
     ),
     Cause.DEADLINE: CauseText(
-        "The agent did not complete the work in time.", "Republish what is still needed."
+        "The work was still pending at its deadline.",
+        "If it is still needed, ask its sender to publish it again.",
     ),
 }

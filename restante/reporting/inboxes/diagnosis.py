@@ -26,8 +26,10 @@ from restante.inbox.events.lookup import StoredRow
 from restante.lifecycle import State, Status
 from restante.models.inbox import InboxOutage
 from restante.models.types import not_null
+from restante.notifications.presence import SLEEP_GAP
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import obstacles
+from restante.reporting.inboxes.activity import count_completions
 from restante.reporting.inboxes.causes import CAUSE_TEXTS, Cause, CauseText
 from restante.reporting.inboxes.findings import Finding, InboxSet, Trouble
 from restante.reporting.inboxes.overviews import InboxOverview, load_overviews
@@ -74,9 +76,14 @@ def diagnose(
         *symptoms,
     ]
     by_agent = defaultdict[bytes, dict[Trouble, Finding]](dict)
-    for finding in sorted(findings, key=lambda finding: _RANKS[finding.trouble]):
+    for finding in sorted(findings, key=_rank):
         by_agent[finding.agent_id][finding.trouble] = finding
     return [Diagnosis(agent_id, found) for agent_id, found in by_agent.items()]
+
+
+def _rank(finding: Finding) -> int:
+    """Follow the order of `Trouble`. Expired leases come just after being offline, which explains them."""
+    return _RANKS[Trouble.OFFLINE if finding.are_lapses else finding.trouble]
 
 
 @dataclass(slots=True)
@@ -89,6 +96,7 @@ class Explanation:
         wait: Why that event waits, or None if it is in progress.
         callback: The callback that is failing.
         outage_reason: The agent's last report about a stuck event.
+        has_completed: The agent has completed an event in the last minutes.
     """
 
     diagnosis: Diagnosis
@@ -98,6 +106,7 @@ class Explanation:
     wait: Wait | None = None
     callback: Health | None = None
     outage_reason: str | None = None
+    has_completed: bool = False
 
     @property
     def cause(self) -> Cause:
@@ -136,7 +145,7 @@ class Explanation:
             return _CAUSE_BY_REASON[self.wait.reason]
         if Trouble.OFFLINE in self.diagnosis.findings:
             return Cause.OFFLINE
-        return Cause.BUSY if self.inbox.counts[Status.CLAIMED] else Cause.IDLE
+        return Cause.BUSY if self.inbox.counts[Status.CLAIMED] or self.has_completed else Cause.IDLE
 
 
 def explain(
@@ -182,8 +191,10 @@ def _add_evidence(
             each.callback = _find_failing_callback(session, admin, each.diagnosis.agent_id)
     events = [(each, each.event) for each in explanations if each.event]
     waits = explain_waits(session, admin.tenant_id, [(e.inbox.agent, row) for e, row in events])
+    agent_ids = [each.diagnosis.agent_id for each, _ in events]
+    completed = count_completions(session, agent_ids, database_now(session) - SLEEP_GAP)
     for (each, _), wait in zip(events, waits, strict=True):
-        each.wait = wait
+        each.wait, each.has_completed = wait, completed[each.diagnosis.agent_id] > 0
     return explanations
 
 

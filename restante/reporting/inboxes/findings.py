@@ -46,6 +46,7 @@ class Finding(NamedTuple):
             `max_pending` of a full one.
         at: When an overdue or stuck event began to wait, or when an offline agent's first event expires.
         event_id: The event that explains it.
+        are_lapses: Most of a failing inbox's failures are expired leases, which sleep also causes.
     """
 
     trouble: Trouble
@@ -55,6 +56,7 @@ class Finding(NamedTuple):
     limit: int = 0
     at: datetime | None = None
     event_id: bytes | None = None
+    are_lapses: bool = False
 
 
 def always() -> bool:

@@ -20,9 +20,9 @@ from restante.inbox.state.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.lifecycle import ENDED_STATES, State
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback, CallbackStatus
-from restante.models.inbox import InboxEvent, InboxOutage
+from restante.models.inbox import InboxEvent, InboxOutage, Presence
 from restante.models.types import not_null
-from restante.notifications.presence import CREDENTIAL_CAUSES
+from restante.notifications.presence import CREDENTIAL_CAUSES, SLEEP_GAP
 from restante.reporting.inboxes.activity import AwakePeriods
 from restante.reporting.inboxes.findings import (
     Finding,
@@ -201,33 +201,40 @@ def find_stuck_events(inboxes: InboxSet) -> list[Finding]:
 
 
 def find_offline(inboxes: InboxSet, symptoms: Sequence[Finding]) -> list[Finding]:
-    """Find the offline agents whose pending events are overdue or expire soon. Only an expiry is urgent."""
-    session = inboxes.session
+    """Find the offline agents whose pending events expire soon, or have a symptom that sleep explains.
+
+    Only an expiry is urgent. An agent that polls every few minutes is not offline for long enough to
+    explain an overdue event.
+    """
+    session, now = inboxes.session, inboxes.now
     waiting = {depth.recipient_id: depth for depth in inboxes.depths if depth.pending_groups}
-    overdue = [
-        each.agent_id
+    explained = [
+        each
         for each in symptoms
-        if each.trouble is Trouble.OVERDUE and each.agent_id in waiting
+        if each.agent_id in waiting and (each.trouble is Trouble.OVERDUE or each.are_lapses)
     ]
     timed = list_with_near_timers(inboxes) & waiting.keys() if waiting else set()
     timed = {agent_id for agent_id in timed if _list_projects(waiting[agent_id])}
-    if not (candidates := timed.union(overdue)):
+    if not (candidates := timed.union(each.agent_id for each in explained)):
         return []
     has_callback = select(Callback.callback_id).where(
         Callback.agent_id == Client.principal_id,
         Callback.status.in_((CallbackStatus.ACTIVE, CallbackStatus.SUSPENDED)),
     )
     query = (
-        select(Client.principal_id)
+        select(Client.principal_id, Presence.requested_at > now - SLEEP_GAP)
         .outerjoin(Client.presence)
         .where(inboxes.includes(Client.tenant_id, Client.principal_id, candidates))
-        .where(Client.status == ClientStatus.ACTIVE, is_away(inboxes.now), ~has_callback.exists())
+        .where(Client.status == ClientStatus.ACTIVE, is_away(now), ~has_callback.exists())
     )
-    offline = set(session.scalars(query))
-    expiries = load_near_expiries(session, sorted(timed & offline), inboxes.now)
-    expiring = sorted(expiries, key=expiries.__getitem__)
-    others = [id_ for id_ in overdue if id_ in offline and id_ not in expiries]
+    may_poll = dict(session.execute(query).all())
+    expiries = load_near_expiries(session, sorted(timed & may_poll.keys()), now)
+    asleep = [
+        each.agent_id
+        for each in explained
+        if each.agent_id in may_poll and (each.are_lapses or not may_poll[each.agent_id])
+    ]
     return [
-        *(Finding(Trouble.OFFLINE, id_, always, at=expiries[id_]) for id_ in expiring),
-        *(Finding(Trouble.OFFLINE, id_, never) for id_ in others),
+        Finding(Trouble.OFFLINE, id_, always if id_ in expiries else never, at=expiries.get(id_))
+        for id_ in dict.fromkeys([*sorted(expiries, key=expiries.__getitem__), *asleep])
     ]

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.events.indexes import AT_ONCE, select_events
 from restante.inbox.events.rows import AWAITS_ANSWER, HAS_FAILED
-from restante.lifecycle import State, has_passed
+from restante.lifecycle import ClaimEnd, State, has_passed
 from restante.models.inbox import EventFailure, InboxEvent, QueueEntry, TimerEntry
 from restante.models.types import AnySelect, Id, Instant
 from restante.reporting.inboxes.findings import InboxSet
@@ -39,6 +39,7 @@ class Queue(NamedTuple):
         retry_id: The newest of them.
         overdue_since: When the longest wait began, if that was at least LONG_WAIT ago.
         overdue_id: The oldest of the overdue events.
+        lapses: Those of the retries whose lease expired, if the queue was read.
     """
 
     agent_id: bytes
@@ -48,6 +49,7 @@ class Queue(NamedTuple):
     retry_id: bytes | None
     overdue_since: datetime | None
     overdue_id: bytes | None
+    lapses: int = 0
 
     @property
     def has_more_retries(self) -> bool:
@@ -73,7 +75,7 @@ def list_notable_queues(inboxes: InboxSet) -> list[Queue]:
                 queues.append(Queue(*key, *retries, *overdue))
     for values, (row,) in zip(unclear, _QUEUE.rows_for_each(inboxes.session, unclear), strict=True):
         if row.retries or row.overdue_id:
-            queues.append(Queue(values["recipient"], values["project"], values["state"], *row[:4]))
+            queues.append(Queue(values["recipient"], values["project"], values["state"], *row[:5]))
     return queues
 
 
@@ -114,6 +116,7 @@ def load_near_expiries(
 
 _WAITING_SINCE = func.coalesce(InboxEvent.waiting_since, InboxEvent.available_at)
 _IS_OVERDUE = (bindparam("cutoff", type_=Instant) >= _WAITING_SINCE) & ~AWAITS_ANSWER
+_HAS_LAPSED = InboxEvent.claim_ended_by == ClaimEnd.LEASE_EXPIRED.value
 _HEAD = (
     select(QueueEntry.recipient_id, QueueEntry.sequence_number)
     .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
@@ -130,6 +133,7 @@ _QUEUE = RepeatedSelect(
         func.max(case((HAS_FAILED, InboxEvent.event_id)), type_=Id).label("retry_id"),
         func.min(case((_IS_OVERDUE, _WAITING_SINCE)), type_=Instant).label("overdue_since"),
         func.min(case((_IS_OVERDUE, InboxEvent.event_id)), type_=Id).label("overdue_id"),
+        func.count(case((HAS_FAILED & _HAS_LAPSED, 1))).label("lapses"),
     )
 )
 # Only the last failure is stored. If an event has failed again, its first claim stands for the first.

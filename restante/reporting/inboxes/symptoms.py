@@ -10,7 +10,8 @@ The rules look only at what happens to the events. The same table is in docs/how
 |         | for an hour without a progress report.              | awake and completed nothing          |
 | dropped | An event has expired in the last day.               | never                                |
 
-They are also notified of an event that is overdue for a day, or is overdue and about to expire.
+A run that reports progress prevents the message about overdue events. That message is always sent if an
+event has waited for a day, or if one is about to expire.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from functools import cache, partial
 
 from sqlalchemy import case, func, select
 
-from restante.inbox.events.indexes import is_event_of, without_index
+from restante.inbox.events.indexes import is_event_of, select_events, without_index
 from restante.lifecycle import State
 from restante.models.accounts import ClientStatus
 from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, ScheduledEvent
@@ -70,7 +71,8 @@ def find_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
         times = sorted(at for queue in by_agent[agent_id] for at in load(queue))
         if len(times) < MIN_RETRIES:  # Some were claimed after the count.
             return False
-        return awake.has_lasted(agent_id, times[MIN_RETRIES - 1], FAILING_PERIOD)
+        since = times[MIN_RETRIES - 1]
+        return awake.has_stalled(agent_id, since, FAILING_PERIOD, min_completions=retries[agent_id])
 
     return [
         Finding(
@@ -80,6 +82,7 @@ def find_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
             events=retries[agent_id],
             limit=completed[agent_id],
             event_id=max(queue.retry_id or b"" for queue in by_agent[agent_id]),
+            are_lapses=2 * sum(queue.lapses for queue in by_agent[agent_id]) > retries[agent_id],
         )
         for agent_id in failing
     ]
@@ -104,17 +107,14 @@ def find_overdue(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     awake = AwakePeriods(session, now, overdue)
 
     @cache
-    def load_completions() -> Counter[bytes]:
-        return count_completions(session, overdue, now - LONG_WAIT)
-
-    @cache
     def load_expiries() -> dict[bytes, datetime]:
         return load_near_expiries(session, list_with_near_timers(inboxes) & overdue.keys(), now)
 
     def is_due(agent_id: bytes, since: datetime) -> bool:
         if now - since >= MAX_WAIT or agent_id in load_expiries():
             return True
-        return awake.has_lasted(agent_id, since, LONG_WAIT) and not load_completions()[agent_id]
+        has_stalled = awake.has_stalled(agent_id, since, LONG_WAIT, min_completions=1)
+        return has_stalled and not _reports_progress(inboxes, agent_id)
 
     return [
         Finding(Trouble.OVERDUE, id_, partial(is_due, id_, since), at=since, event_id=event_id)
@@ -161,6 +161,17 @@ def _list_silent_runs(inboxes: InboxSet) -> list[tuple[bytes, datetime, bytes]]:
         .group_by(Inbox.recipient_id)
     )
     return [(*row,) for row in inboxes.session.execute(query)]
+
+
+def _reports_progress(inboxes: InboxSet, agent_id: bytes) -> bool:
+    """Return whether one of an agent's runs has reported progress in the last hour."""
+    reported_at = InboxEvent.waiting_since
+    query = select_events(LeaseEntry.__table__, InboxEvent.event_id).where(
+        LeaseEntry.recipient_id == agent_id,
+        reported_at > InboxEvent.claimed_at,
+        reported_at > inboxes.now - LONG_WAIT,
+    )
+    return inboxes.session.scalar(query.limit(1)) is not None
 
 
 def _list_late_schedules(inboxes: InboxSet) -> list[tuple[bytes, datetime, bytes]]:

@@ -11,6 +11,7 @@ from restante.reporting.stats.samples import latest_samples
 from restante_server.jobs import stats
 from tests.blueprints.console.support.browser import visit
 from tests.blueprints.console.support.pages import figures, list_alerts
+from tests.blueprints.console.support.presence import save_presence
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.asks import ask, redrive, run_timers, start
 from tests.blueprints.support.events import quarantine_events, settle
@@ -137,6 +138,30 @@ def test_hour_starts_when_a_chosen_wait_ends(
     assert "Overdue" in read_row(world)
 
 
+@pytest.mark.parametrize(
+    ("habit", "minutes_ago", "cause"),
+    [
+        ("completes", 5, "The agent is busy"),
+        ("reads", 5, "The agent is online, but has not claimed"),
+        ("completes", 15, "No worker is connected"),
+    ],
+)
+def test_pages_give_the_same_cause_for_an_agent_that_polls(
+    world: World, ci: Caller, bob: Caller, habit: str, minutes_ago: int, cause: str
+) -> None:
+    publish(ci, bob, 3)
+    world.pass_time(2 * HOUR)
+    if habit == "completes":
+        settle(bob, bob.claim(limit=1)[0])
+    else:
+        bob.get("A/inbox")
+    save_presence(world)
+    save_history(world)
+    world.pass_time(60 * minutes_ago)
+    assert cause in visit(world, "/overview").page.one("section", id="alerts").text
+    assert cause in read_notice(world, bob)
+
+
 def test_scheduled_event_is_overdue_if_maintenance_has_stopped(
     world: World, ci: Caller, bob: Caller
 ) -> None:
@@ -144,7 +169,7 @@ def test_scheduled_event_is_overdue_if_maintenance_has_stopped(
     world.pass_time(2 * HOUR)
     assert list_alerts(world) == ["bob has overdue events"]
     assert "Overdue" in read_row(world)
-    assert "An event has waited for 1 h" in read_notice(world, bob)
+    assert "The longest wait is 1 h" in read_notice(world, bob)
 
 
 def test_expired_events_are_shown_for_a_day(world: World, ci: Caller, bob: Caller) -> None:
@@ -187,7 +212,7 @@ def test_inbox_with_several_troubles_has_one_row_and_one_notice(
     for text in (visit(world, "/overview").page.text, read_notice(world, bob)):
         for symptom in (
             "5 events are waiting for a retry",
-            "has waited for 2 h",
+            "longest wait is 2 h",
             "1 event expired",
         ):
             assert symptom in text

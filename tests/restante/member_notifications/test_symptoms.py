@@ -109,8 +109,9 @@ def test_laptop_that_sleeps_with_ten_leases_causes_no_message(team: Team, run: R
     team.worker.take(limit=10, lease_seconds=1_260)
     run(20, do_nothing, step=5)
     run(20, do_nothing, step=5, is_seen=False)
+    assert list(list_diagnoses(team.worker)[0].findings) == ["offline", "failing"]
     run(9 * 60, do_nothing, step=60, is_seen=False)
-    assert {"failing", "overdue"} <= list_diagnoses(team.worker)[0].findings.keys()
+    assert list(list_diagnoses(team.worker)[0].findings) == ["offline", "failing", "overdue"]
     run(3, do_nothing)
     run(3, complete_all)
     assert (team.receiver.titles, list_diagnoses(team.worker)) == ([], [])
@@ -152,3 +153,29 @@ def test_expired_event_causes_no_second_message(team: Team, run: Run) -> None:
     run(60, do_nothing, step=5, is_seen=False)
     assert [each.trouble for each in list_diagnoses(team.worker)] == ["dropped"]
     assert team.receiver.titles == [ONE_ALERT]
+
+
+@pytest.mark.parametrize(("minutes", "bad_events"), [(80, 0), (10, 5)])
+def test_agent_that_worked_until_it_slept_causes_no_message(
+    team: Team, run: Run, minutes: int, bad_events: int
+) -> None:
+    team.worker.publish_many([team.worker.publication(backoff=(9_000, 9_000))] * bad_events)
+    fail_all(team.worker)
+    publish(team.worker, 200)
+
+    def handle(agent: AgentInbox) -> None:
+        for event in agent.take(limit=10):
+            agent.ack(event)
+
+    run(minutes, handle, step=5)
+    run(10, do_nothing, is_seen=False)
+    run(9 * 60, do_nothing, step=60, is_seen=False)
+    assert team.receiver.titles == []
+
+
+def test_long_run_that_reports_progress_causes_no_message(team: Team, run: Run) -> None:
+    publish(team.worker, 2)
+    event = team.worker.take_one(lease_seconds=900)
+    run(120, lambda agent: agent.renew(event, lease_seconds=900, progress=b"{}"), step=10)
+    assert [list(each.findings) for each in list_diagnoses(team.worker)] == [["overdue"]]
+    assert team.receiver.titles == []

@@ -188,7 +188,7 @@ def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scen
     for seconds in (3000, 700):
         world.pass_time(seconds)
         found.append(
-            "is connected, but has not claimed" in read(signed_in(world, member), "/overview")
+            "is online, but has not claimed" in read(signed_in(world, member), "/overview")
         )
     assert found == [False, True]
 
