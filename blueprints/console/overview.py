@@ -19,6 +19,7 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.alerts.alert import TenantState
 from restante.reporting.alerts.attention import limit_alerts, load_alerts
+from restante.reporting.alerts.inbox_rules import explain_rows
 from restante.reporting.alerts.rules import MAX_ITEMS
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, load_deepest
@@ -33,6 +34,8 @@ from restante_server.extensions import app_state
 blueprint = Blueprint("overview", __name__)
 
 MAX_BACKLOGS = 7
+MAX_NAMES, MAX_NAMES_IN_FULL = 3, 50
+"""The agents that a row names, normally and when all alerts are shown."""
 MAX_ALERTS = 6
 """With more rows, the depth chart would not fit on the first screen of a laptop."""
 
@@ -51,6 +54,7 @@ def index(session: Session) -> ResponseReturnValue:
     tenant = TenantState(session, admin, now, depths, unroutable=badges["assignments"].count)
     all_alerts = load_alerts(tenant, open_questions=badges["questions"].count)
     alerts = all_alerts if show_all else limit_alerts(all_alerts, MAX_ALERTS)
+    name_limit = MAX_NAMES_IN_FULL if show_all else MAX_NAMES
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),
@@ -58,6 +62,8 @@ def index(session: Session) -> ResponseReturnValue:
         show_all=show_all,
         alerts=alerts,
         left_out=len(all_alerts) - len(alerts),
+        name_limit=name_limit,
+        explanations=explain_rows(tenant, alerts, per_row=name_limit),
         causes=tenant.causes,
         count_caps={
             "unroutable": UNROUTABLE_COUNT_CAP,

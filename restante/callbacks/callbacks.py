@@ -172,7 +172,7 @@ _PENDING = select(Callback.callback_id).where(
 _COUNT_PENDING = select_count(_PENDING.limit(COUNT_CAP + 1))
 
 
-_IS_FAILING = and_(Callback.status == CallbackStatus.ACTIVE, Callback.failures > 0)
+IS_FAILING = and_(Callback.status == CallbackStatus.ACTIVE, Callback.failures > 0)
 
 
 def list_for_alert(
@@ -214,7 +214,7 @@ def list_for_review(
     if not include_pending:
         query = query.where(Callback.status != CallbackStatus.PENDING_APPROVAL)
     if failing:
-        query = query.where(_IS_FAILING)
+        query = query.where(IS_FAILING)
     if agent_id is not None:
         query = query.where(Callback.agent_id == agent_id)
     page = fetch_page(session, query, list_key, by=Callback.callback_id, limit=limit, token=token)

@@ -23,7 +23,7 @@ from restante.notifications.notify import record_change
 from restante.notifications.tailer import load_last_id
 from restante.reporting.inboxes.findings import InboxSet
 from restante.reporting.inboxes.queues import list_notable_queues
-from restante.reporting.inboxes.symptoms import find_symptoms
+from restante.reporting.inboxes.symptoms import list_symptoms
 from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import ActivityCounts, CounterBuffer, CounterKey, add_counts
@@ -126,7 +126,7 @@ def _count_symptoms(inboxes: InboxSet) -> samples.SampleValues:
     """Count the inboxes that have each symptom. A count of zero is not stored."""
     measures = (
         Measure(f"{finding.trouble}_urgent" if finding.is_due() else finding.trouble)
-        for finding in find_symptoms(inboxes, list_notable_queues(inboxes))
+        for finding in list_symptoms(inboxes, list_notable_queues(inboxes))
     )
     return {(GLOBAL_SCOPE, measure): count for measure, count in Counter(measures).items()}
 

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.callbacks.access import list_callback_projects, load_active_agents
-from restante.callbacks.callbacks import list_for_alert
+from restante.callbacks.callbacks import IS_FAILING, list_for_alert, select_callbacks
 from restante.callbacks.monitoring.attempts import DeliveryAttempt, disclose_attempts, may_see_cause
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.rows import select_by_event_id
@@ -143,12 +143,24 @@ def list_agents_with_failing_callback(
     latest = _LATEST_ATTEMPTS.with_only_columns(CallbackAttempt.outcome).limit(1)
     latest = latest.where(CallbackAttempt.callback_id == Callback.callback_id)
     query = select(Callback.agent_id, Callback.circuit, latest.scalar_subquery()).where(
-        condition, Callback.status == CallbackStatus.ACTIVE, Callback.failures > 0
+        condition, IS_FAILING
     )
     rows = session.execute(query.order_by(Callback.failing_since))
     return list(
         dict.fromkeys(id_ for id_, circuit, outcome in rows if _is_failing(circuit, outcome))
     )
+
+
+def list_failing_callbacks(
+    session: Session, admin: AdminCaller, agent_ids: Sequence[bytes]
+) -> list[Health]:
+    """Return the health of one callback of each agent: the one that has failed for the longest time."""
+    if not agent_ids:
+        return []
+    query = select_callbacks().where(Callback.tenant_id == admin.tenant_id, IS_FAILING)
+    query = query.where(Callback.agent_id.in_(agent_ids)).order_by(Callback.failing_since.desc())
+    hooks = {hook.agent_id: hook for hook in session.scalars(query)}
+    return load_health(session, admin, list(hooks.values()))
 
 
 def list_failed_challenges(session: Session, admin: AdminCaller, *, limit: int) -> list[Health]:

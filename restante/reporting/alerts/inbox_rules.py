@@ -45,11 +45,6 @@ class InboxGroup:
 
     trouble: Trouble
     diagnoses: Sequence[Diagnosis]
-    tenant: TenantState
-
-    def explain_first(self, count: int) -> list[Explanation]:
-        """Return the explanations of the inboxes that a row has room to name."""
-        return explain(self.tenant.session, self.tenant.admin, self.diagnoses[:count])
 
 
 def check_inboxes(tenant: TenantState) -> list[Alert]:
@@ -57,16 +52,28 @@ def check_inboxes(tenant: TenantState) -> list[Alert]:
     by_trouble = defaultdict[Trouble, list[Diagnosis]](list)
     for diagnosis in diagnose(tenant.inboxes, tenant.queues, only_due=tenant.only_due):
         by_trouble[diagnosis.trouble].append(diagnosis)
-    groups = [InboxGroup(each, by_trouble[each], tenant) for each in _ROWS if each in by_trouble]
+    groups = [InboxGroup(each, by_trouble[each]) for each in _ROWS if each in by_trouble]
     return [
-        Alert("inboxes", _ROWS[group.trouble][0], group, partial(_iter_problems, group))
+        Alert("inboxes", _ROWS[group.trouble][0], group, partial(_iter_problems, tenant, group))
         for group in groups
     ]
 
 
-def _iter_problems(group: InboxGroup) -> Iterator[Problem]:
+def explain_rows(
+    tenant: TenantState, alerts: Sequence[Alert], *, per_row: int
+) -> dict[bytes, Explanation]:
+    """Explain the first inboxes of each row of inboxes. Return the results by agent id."""
+    groups = [alert.subject for alert in alerts if isinstance(alert.subject, InboxGroup)]
+    return _explain(tenant, [each for group in groups for each in group.diagnoses[:per_row]])
+
+
+def _explain(tenant: TenantState, diagnoses: Sequence[Diagnosis]) -> dict[bytes, Explanation]:
+    found = explain(tenant.session, tenant.admin, diagnoses) if diagnoses else ()
+    return {each.diagnosis.agent_id: each for each in found}
+
+
+def _iter_problems(tenant: TenantState, group: InboxGroup) -> Iterator[Problem]:
     """Yield a problem for each finding. A symptom is not reported in addition to its cause."""
-    tenant = group.tenant
     due = {
         diagnosis.agent_id: [
             each for each, finding in diagnosis.findings.items() if finding.is_due()
@@ -74,8 +81,7 @@ def _iter_problems(group: InboxGroup) -> Iterator[Problem]:
         for diagnosis in group.diagnoses
     }
     urgent = [diagnosis for diagnosis in group.diagnoses if due[diagnosis.agent_id]]
-    explained = explain(tenant.session, tenant.admin, urgent[:MAX_EXPLAINED]) if urgent else []
-    explanations = {each.diagnosis.agent_id: each for each in explained}
+    explanations = _explain(tenant, urgent[:MAX_EXPLAINED])
     for agent_id, findings in group.diagnoses:
         public_id = encode_id(Prefix.AGENT, agent_id)
         for trouble in findings:

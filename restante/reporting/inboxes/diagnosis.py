@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -17,11 +16,10 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import load_agents
-from restante.callbacks.callbacks import list_for_review
-from restante.callbacks.monitoring.health import Condition, Health, load_health
-from restante.errors import NotFound
+from restante.callbacks.monitoring.health import Health, list_failing_callbacks
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import failures, lookup
+from restante.inbox.events import lookup
+from restante.inbox.events.failures import LastFailure, load_last_failures
 from restante.inbox.events.lookup import StoredRow
 from restante.lifecycle import State, Status
 from restante.models.inbox import InboxOutage
@@ -34,12 +32,10 @@ from restante.reporting.inboxes.causes import CAUSE_TEXTS, Cause, CauseText
 from restante.reporting.inboxes.findings import Finding, InboxSet, Trouble
 from restante.reporting.inboxes.overviews import InboxOverview, load_overviews
 from restante.reporting.inboxes.queues import SCAN_LIMIT, Queue, list_notable_queues
-from restante.reporting.inboxes.symptoms import find_symptoms
+from restante.reporting.inboxes.symptoms import list_symptoms
 from restante.reporting.inboxes.waits import Wait, WaitReason, explain_waits
 from restante.reporting.stats.depths import measure_depths
 from restante.storage.clock import database_now
-
-MAX_CALLBACKS = 20
 
 
 class Diagnosis(NamedTuple):
@@ -63,16 +59,16 @@ def diagnose(
         queues: The result of `list_notable_queues`.
         only_due: The caller only sends notifications, so findings that are not due may be left out.
     """
-    symptoms = find_symptoms(inboxes, queues)
+    symptoms = list_symptoms(inboxes, queues)
     findings = [
-        *obstacles.find_refused(inboxes),
-        *obstacles.find_without_access(inboxes, only_due=only_due),
-        *obstacles.find_full(inboxes),
-        *obstacles.find_failing_callbacks(inboxes),
-        *obstacles.find_paused(inboxes),
-        *obstacles.find_long_outages(inboxes),
-        *obstacles.find_stuck_events(inboxes),
-        *obstacles.find_offline(inboxes, symptoms),
+        *obstacles.check_refusals(inboxes),
+        *obstacles.check_access(inboxes, only_due=only_due),
+        *obstacles.check_capacity(inboxes),
+        *obstacles.check_callbacks(inboxes),
+        *obstacles.check_pauses(inboxes),
+        *obstacles.check_outages(inboxes),
+        *obstacles.check_stuck_events(inboxes),
+        *obstacles.check_offline(inboxes, symptoms),
         *symptoms,
     ]
     by_agent = defaultdict[bytes, dict[Trouble, Finding]](dict)
@@ -176,32 +172,41 @@ def diagnose_inboxes(
 def _add_evidence(
     session: Session, admin: AdminCaller, explanations: list[Explanation]
 ) -> list[Explanation]:
-    for each in explanations:
-        findings = each.diagnosis.findings
-        late = findings.get(Trouble.STUCK) or findings.get(Trouble.OVERDUE)
-        if late:
-            with suppress(NotFound):  # It may have been erased since it was found.
-                each.event = lookup.get_event(session, not_null(late.event_id), StoredRow).row
-        if failed := findings.get(Trouble.FAILING) or late:
-            each.error = failures.load_last_failure(session, not_null(failed.event_id)).error
-        if each.diagnosis.trouble is Trouble.STUCK:
-            query = select(InboxOutage.reason).filter_by(recipient_id=each.diagnosis.agent_id)
-            each.outage_reason = session.scalar(query)
-        if each.diagnosis.trouble is Trouble.CALLBACK:
-            each.callback = _find_failing_callback(session, admin, each.diagnosis.agent_id)
-    events = [(each, each.event) for each in explanations if each.event]
-    waits = explain_waits(session, admin.tenant_id, [(e.inbox.agent, row) for e, row in events])
-    agent_ids = [each.diagnosis.agent_id for each, _ in events]
-    completed = count_completions(session, agent_ids, database_now(session) - SLEEP_GAP)
-    for (each, _), wait in zip(events, waits, strict=True):
-        each.wait, each.has_completed = wait, completed[each.diagnosis.agent_id] > 0
+    """Fill in the explanations, with a number of statements that does not depend on theirs."""
+    by_agent = {each.diagnosis.agent_id: each for each in explanations}
+
+    def list_event_ids(*troubles: Trouble) -> dict[bytes, bytes]:
+        """Return, by agent id, the event of the first of these findings that each agent has."""
+        return {
+            agent_id: not_null(findings[trouble].event_id)
+            for agent_id, findings in (each.diagnosis for each in explanations)
+            for trouble in reversed(troubles)
+            if trouble in findings
+        }
+
+    if late_ids := list_event_ids(Trouble.STUCK, Trouble.OVERDUE):
+        events = lookup.load_events(session, list(late_ids.values()), StoredRow).values()
+        rows = [(by_agent[event.recipient_id].inbox.agent, event.row) for event in events]
+        completed = count_completions(session, late_ids, database_now(session) - SLEEP_GAP)
+        for (agent, row), wait in zip(
+            rows, explain_waits(session, admin.tenant_id, rows), strict=True
+        ):
+            each = by_agent[agent.id]
+            each.event, each.wait, each.has_completed = row, wait, completed[agent.id] > 0
+    if failed_ids := list_event_ids(Trouble.FAILING, Trouble.STUCK, Trouble.OVERDUE):
+        failures = load_last_failures(session, list(failed_ids.values()))
+        for agent_id, event_id in failed_ids.items():
+            by_agent[agent_id].error = failures.get(event_id, LastFailure()).error
+    if stuck_ids := list_event_ids(Trouble.STUCK):
+        reasons = select(InboxOutage.recipient_id, InboxOutage.reason)
+        for agent_id, reason in session.execute(
+            reasons.where(InboxOutage.recipient_id.in_(stuck_ids))
+        ):
+            by_agent[agent_id].outage_reason = reason
+    calling = [id_ for id_, each in by_agent.items() if each.diagnosis.trouble is Trouble.CALLBACK]
+    for health in list_failing_callbacks(session, admin, calling):
+        by_agent[health.callback.agent_id].callback = health
     return explanations
-
-
-def _find_failing_callback(session: Session, admin: AdminCaller, agent_id: bytes) -> Health | None:
-    page = list_for_review(session, admin, limit=MAX_CALLBACKS, agent_id=agent_id, failing=True)
-    found = load_health(session, admin, page.items)
-    return min(found, key=lambda each: each.condition is not Condition.FAILING, default=None)
 
 
 _RANKS = {trouble: rank for rank, trouble in enumerate(Trouble)}

@@ -12,7 +12,8 @@ from sqlalchemy import ColumnElement, select, true, union_all
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.models.accounts import Client, ClientStatus
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.models.questions import Answerer
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth
 
 
@@ -138,14 +139,16 @@ class InboxSet:
         return self._settings
 
     def _load_settings(self) -> dict[bytes, AgentSettings]:
-        has_own_limit = Client.max_pending < context(self.session).limits.max_pending
-        is_inactive = Client.status != ClientStatus.ACTIVE
-        agents = select(Client.principal_id, *Client.__table__.c[AgentSettings._fields]).where(
-            self.includes(Client.tenant_id, Client.principal_id)
-        )
+        server_limit = context(self.session).limits.max_pending
+        agents = select(Client.principal_id, *Client.__table__.c[AgentSettings._fields])
+        is_included = self.includes(Client.tenant_id, Client.principal_id)
+        own, is_agent = agents.where(is_included), Client.kind == PrincipalKind.AGENT
+        # Each part has an index, so the usual agents are not read.
         query = union_all(
-            agents.where(is_inactive | Client.paused | Client.answered_by_people),
-            agents.where(has_own_limit),  # An index finds these.
+            own.where(is_agent, Client.status.in_((ClientStatus.DISABLED, ClientStatus.REMOVED))),
+            own.where(is_agent, Client.status == ClientStatus.ACTIVE, Client.paused == true()),
+            own.where(Client.max_pending < server_limit),
+            agents.where(Client.principal_id.in_(select(Answerer.agent_id)), is_included.is_(True)),
         )
         return {id_: AgentSettings(*settings) for id_, *settings in self.session.execute(query)}
 

@@ -43,7 +43,7 @@ PRESENCE_LAG = timedelta(minutes=1)
 _CLAIMABLE = State.CLAIMABLE.value
 
 
-def find_refused(inboxes: InboxSet) -> list[Finding]:
+def check_refusals(inboxes: InboxSet) -> list[Finding]:
     """Find the agents that the server refuses. A restart with a new secret notifies nobody."""
     now, findings = inboxes.now, []
     refused = list_refused(inboxes.session, not_null(inboxes.tenant_id), PrincipalKind.AGENT)
@@ -62,7 +62,7 @@ def find_refused(inboxes: InboxSet) -> list[Finding]:
     return findings
 
 
-def find_without_access(inboxes: InboxSet, *, only_due: bool) -> list[Finding]:
+def check_access(inboxes: InboxSet, *, only_due: bool) -> list[Finding]:
     """Find the inboxes with events that nobody may claim or answer.
 
     Args:
@@ -116,7 +116,7 @@ def _list_denied(inboxes: InboxSet, wanted: Mapping[bytes, set[bytes]]) -> list[
     return denied
 
 
-def find_full(inboxes: InboxSet) -> list[Finding]:
+def check_capacity(inboxes: InboxSet) -> list[Finding]:
     """Find the inboxes in which a project is at least 80% full, fullest first."""
     server_limit, findings = context(inboxes.session).limits.max_pending, []
     for depth in inboxes.depths:
@@ -129,7 +129,7 @@ def find_full(inboxes: InboxSet) -> list[Finding]:
     return sorted(findings, key=lambda finding: -finding.events / finding.limit)
 
 
-def find_failing_callbacks(inboxes: InboxSet) -> list[Finding]:
+def check_callbacks(inboxes: InboxSet) -> list[Finding]:
     """Find the agents with a callback that is paused or slowed down."""
     is_included = inboxes.includes(Callback.tenant_id, Callback.agent_id)
     return [
@@ -139,7 +139,7 @@ def find_failing_callbacks(inboxes: InboxSet) -> list[Finding]:
     ]
 
 
-def find_paused(inboxes: InboxSet) -> list[Finding]:
+def check_pauses(inboxes: InboxSet) -> list[Finding]:
     """Find the paused inboxes that have pending events."""
     return [
         Finding(Trouble.PAUSED, depth.recipient_id, always)
@@ -150,7 +150,7 @@ def find_paused(inboxes: InboxSet) -> list[Finding]:
     ]
 
 
-def find_long_outages(inboxes: InboxSet) -> list[Finding]:
+def check_outages(inboxes: InboxSet) -> list[Finding]:
     """Find the agents that have reported an outage for 15 minutes, longest first."""
     outage, now = InboxOutage, inboxes.now
     query = (
@@ -175,7 +175,7 @@ def find_long_outages(inboxes: InboxSet) -> list[Finding]:
     ]
 
 
-def find_stuck_events(inboxes: InboxSet) -> list[Finding]:
+def check_stuck_events(inboxes: InboxSet) -> list[Finding]:
     """Find the events that keep reporting an outage while others succeed. They use no attempts."""
     outage, event = InboxOutage, InboxEvent
     query = (
@@ -200,7 +200,7 @@ def find_stuck_events(inboxes: InboxSet) -> list[Finding]:
     ]
 
 
-def find_offline(inboxes: InboxSet, symptoms: Sequence[Finding]) -> list[Finding]:
+def check_offline(inboxes: InboxSet, symptoms: Sequence[Finding]) -> list[Finding]:
     """Find the offline agents whose pending events expire soon, or have a symptom that sleep explains.
 
     Only an expiry is urgent. An agent that polls every few minutes is not offline for long enough to

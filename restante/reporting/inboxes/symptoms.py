@@ -45,14 +45,18 @@ FAILING_PERIOD = timedelta(minutes=5)
 DROPPED_PERIOD = timedelta(days=1)
 
 
-def find_symptoms(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
+def list_symptoms(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     """Return the symptoms of the inboxes, given their `list_notable_queues`. Removed agents have none."""
-    found = [*find_failing(inboxes, queues), *find_overdue(inboxes, queues), *find_dropped(inboxes)]
+    found = [
+        *check_failing(inboxes, queues),
+        *check_overdue(inboxes, queues),
+        *check_dropped(inboxes),
+    ]
     removed = ClientStatus.REMOVED
     return [each for each in found if inboxes.get_settings(each.agent_id).status is not removed]
 
 
-def find_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
+def check_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     """Find the inboxes in which more events wait for a retry than have recently completed."""
     session, now = inboxes.session, inboxes.now
     retries, by_agent = Counter[bytes](), defaultdict[bytes, list[Queue]](list)
@@ -88,7 +92,7 @@ def find_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     ]
 
 
-def find_overdue(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
+def check_overdue(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     """Find the inboxes with an overdue event. Questions for people wait as long as they must."""
     session, now = inboxes.session, inboxes.now
     # An event behind an ordering key only passes on the trouble of another, so it comes last.
@@ -122,7 +126,7 @@ def find_overdue(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     ]
 
 
-def find_dropped(inboxes: InboxSet) -> list[Finding]:
+def check_dropped(inboxes: InboxSet) -> list[Finding]:
     """Find the inboxes in which events have expired. The day is rounded up to a quarter of an hour."""
     history, since = InboxHistory, slot_start(inboxes.now - DROPPED_PERIOD, QUARTER_HOUR)
     query = (

@@ -63,7 +63,8 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
             assert [read_column(browser, "depth", n)[0] for n in range(4)] == ["3", "0", "0", "1"]
             assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
             assert read_legend(browser, "failures") == [
-                *("Failed attempts 1", "Expired leases 0", "Callback errors 0", "Quarantined 1")
+                *("Failed attempts 1", "Expired leases 0", "Callback errors 0", "Quarantined 1"),
+                "Expired events 0",
             ]
             assert sum(map(int, read_column(browser, "throughput", 0))) == 6
     for path in (f"/inboxes/{alice.id}/metrics", "/overview?project=other"):

@@ -93,7 +93,7 @@ def do_admin_jobs(page: Page) -> None:
 
 def _grant_scope(page: Page) -> None:
     wait_for_count(page, "sample-indexer", "8 pending")
-    page.locator("#waits").get_by_role("link", name="View scopes").click()
+    page.locator("#notices").get_by_role("link", name="View scopes").click()
     page.get_by_role("group", name="demo").get_by_role("checkbox", name="claim").check()
     page.get_by_role("button", name="Preview changes").click()
     page.get_by_label("Reason").fill("It indexes our pages.")

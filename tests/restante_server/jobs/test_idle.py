@@ -244,7 +244,7 @@ def test_work_does_not_grow_with_inboxes_or_stored_events(
     server.time.run(180)
     large = count_sqlite_work(server, inbox, events)
     assert large["statements"] <= small["statements"] * 1.01
-    # Alerts still read the row of each agent once a minute, with about 32 instructions.
+    # Less than reading the row of each agent once a minute.
     assert large["instructions"] - small["instructions"] <= 60 * 3 * 33
 
 

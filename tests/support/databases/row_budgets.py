@@ -40,7 +40,7 @@ from restante.reporting.inboxes.overviews import (
     read_inbox,
 )
 from restante.reporting.inboxes.queues import LONG_WAIT, SCAN_LIMIT, list_notable_queues
-from restante.reporting.inboxes.symptoms import find_symptoms
+from restante.reporting.inboxes.symptoms import list_symptoms
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage.clock import database_now
 from tests.support.databases.large_inbox import Large
@@ -207,7 +207,7 @@ def tables(large: Large) -> Iterator[Guard]:
 
     def examine(session: Session) -> object:
         inboxes = InboxSet(session, database_now(session) + LONG_WAIT, depths, inbox.tenant.id)
-        return find_symptoms(inboxes, list_notable_queues(inboxes))
+        return list_symptoms(inboxes, list_notable_queues(inboxes))
 
     yield Guard("symptoms", examine, 8 * SCAN_LIMIT, sorts=True)
 
