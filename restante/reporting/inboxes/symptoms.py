@@ -70,13 +70,26 @@ def check_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
     failing.sort(key=lambda agent_id: -retries[agent_id])
     awake = AwakePeriods(session, now, failing)
 
-    def is_due(agent_id: bytes) -> bool:
+    def are_lapses(agent_id: bytes) -> bool:
+        return 2 * sum(queue.lapses for queue in by_agent[agent_id]) > retries[agent_id]
+
+    @cache
+    def load_start(agent_id: bytes) -> datetime:
         load = partial(list_failure_times, session, limit=MIN_RETRIES)
         times = sorted(at for queue in by_agent[agent_id] for at in load(queue))
-        if len(times) < MIN_RETRIES:  # Some were claimed after the count.
-            return False
-        since = times[MIN_RETRIES - 1]
-        return awake.has_stalled(agent_id, since, FAILING_PERIOD, min_completions=retries[agent_id])
+        return times[MIN_RETRIES - 1] if len(times) >= MIN_RETRIES else now  # Some were claimed.
+
+    @cache
+    def list_stalled() -> set[bytes]:
+        has_stalled = partial(awake.has_stalled, awake_for=FAILING_PERIOD)
+        return {i for i in failing if has_stalled(i, load_start(i), min_completions=retries[i])}
+
+    def is_due(agent_id: bytes) -> bool:
+        if agent_id in (stalled := list_stalled()):
+            return True
+        # Idle agents show that they are awake at different times, which must not cause a message each.
+        has_lasted = now - load_start(agent_id) >= FAILING_PERIOD
+        return bool(stalled) and has_lasted and not are_lapses(agent_id)
 
     return [
         Finding(
@@ -86,7 +99,7 @@ def check_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
             events=retries[agent_id],
             limit=completed[agent_id],
             event_id=max(queue.retry_id or b"" for queue in by_agent[agent_id]),
-            are_lapses=2 * sum(queue.lapses for queue in by_agent[agent_id]) > retries[agent_id],
+            are_lapses=are_lapses(agent_id),
         )
         for agent_id in failing
     ]

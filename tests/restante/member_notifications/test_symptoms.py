@@ -72,7 +72,8 @@ def test_fifty_failing_inboxes_cause_one_message_after_five_minutes(team: Team, 
     run(4, fail_all, agents, step=2)
     assert team.receiver.titles == []
     assert [each.trouble for each in list_diagnoses(team.worker)] == ["failing"] * 50
-    run(10, fail_all, agents, step=5)
+    for group in (agents[:10], agents[10:]):  # They make their next request at different times.
+        run(4, fail_all, group, step=2)
     assert team.receiver.titles == ["50 new items need attention"]
     assert "Events failing (Fix the error, and then retry the events.)" in team.receiver.bodies[0]
 

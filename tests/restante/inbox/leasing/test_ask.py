@@ -26,7 +26,7 @@ def test_only_the_answer_ends_the_wait_and_its_time_is_kept(inbox: AgentInbox) -
     answered_at = inbox.run(database_now)
     expert.ack(expert.take_one())
     assert inbox.state(event_id) is State.CLAIMABLE
-    assert inbox.row(event_id).not_before >= answered_at
+    assert inbox.row(event_id).waiting_since >= answered_at
     inbox.release(inbox.take_one())
     assert inbox.row(event_id).question_id == question_id
 
