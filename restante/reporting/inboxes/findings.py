@@ -43,8 +43,8 @@ class Finding(NamedTuple):
     Attributes:
         is_due: Returns whether members must be notified. It may query the database.
         events: The number of events that it is about, if they were counted.
-        limit: The number that `events` is compared with: the completions of a failing inbox, or the
-            `max_pending` of a full one.
+        completions: The number of events that a failing inbox has completed in the last five minutes.
+        max_pending: The limit of an inbox that is almost full.
         at: When an overdue or stuck event began to wait, or when an offline agent's first event expires.
         event_id: The event that explains it.
         are_lapses: Most of a failing inbox's failures are expired leases, which sleep also causes.
@@ -54,7 +54,8 @@ class Finding(NamedTuple):
     agent_id: bytes
     is_due: Callable[[], bool]
     events: int = 0
-    limit: int = 0
+    completions: int = 0
+    max_pending: int = 0
     at: datetime | None = None
     event_id: bytes | None = None
     are_lapses: bool = False

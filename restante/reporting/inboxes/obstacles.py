@@ -125,8 +125,10 @@ def check_capacity(inboxes: InboxSet) -> list[Finding]:
         may_be_full = depth.total.pending + depth.total.scheduled >= NEARLY_FULL * limit
         is_full = may_be_full and depth.unsettled >= NEARLY_FULL * limit
         if is_full and settings.status is not ClientStatus.REMOVED:
-            findings.append(Finding(Trouble.FULL, agent_id, always, depth.unsettled, limit))
-    return sorted(findings, key=lambda finding: -finding.events / finding.limit)
+            findings.append(
+                Finding(Trouble.FULL, agent_id, always, events=depth.unsettled, max_pending=limit)
+            )
+    return sorted(findings, key=lambda finding: -finding.events / finding.max_pending)
 
 
 def check_callbacks(inboxes: InboxSet) -> list[Finding]:

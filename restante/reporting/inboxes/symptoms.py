@@ -11,7 +11,8 @@ The rules look only at what happens to the events. The same table is in docs/how
 | dropped | An event has expired in the last day.               | never                                |
 
 A run that reports progress prevents the message about overdue events. That message is always sent if an
-event has waited for a day, or if one is about to expire.
+event has waited for a day, or if one is about to expire. A message about one failing inbox also names
+the others that have failed for five minutes, unless most of their failures are expired leases.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ def check_failing(inboxes: InboxSet, queues: Sequence[Queue]) -> list[Finding]:
             agent_id,
             partial(is_due, agent_id),
             events=retries[agent_id],
-            limit=completed[agent_id],
+            completions=completed[agent_id],
             event_id=max(queue.retry_id or b"" for queue in by_agent[agent_id]),
             are_lapses=are_lapses(agent_id),
         )
