@@ -39,4 +39,4 @@ def list_diagnoses(inbox: AgentInbox) -> list[Diagnosis]:
 def list_full(inbox: AgentInbox) -> list[tuple[bytes, int, int]]:
     """Return the id, the count and the limit of the tenant's almost full inboxes."""
     findings = (diagnosis.findings.get(Trouble.FULL) for diagnosis in list_diagnoses(inbox))
-    return [(each.agent_id, each.events, each.limit) for each in findings if each]
+    return [(each.agent_id, each.events, each.max_pending) for each in findings if each]

@@ -11,7 +11,7 @@ from tests.blueprints.console.support.browser import visit
 from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
-HINT = "a crash, a lease that was not renewed, or an acknowledgement that the server refused"
+HINT = "a lease that was not renewed, or an acknowledgement that the server refused"
 
 
 def test_each_page_with_the_error_names_its_causes_once(
