@@ -19,6 +19,7 @@ from restante.inbox.events.publication import hash_key
 from restante.inbox.state.timers import run_due
 from restante.models.a2a import A2ATask
 from restante.storage import pagination
+from restante.storage.keyset import is_after
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +62,8 @@ def list_tasks(
     status_at, task_id = A2ATask.status_at, A2ATask.task_id
     query = select(A2ATask.__table__).where(*conditions).order_by(status_at.desc(), task_id.desc())
     if after is not None:
-        last_at, last_id = datetime.fromisoformat(after[0]), bytes.fromhex(after[1])
-        query = query.where(status_at <= last_at, (status_at < last_at) | (task_id < last_id))
+        previous = datetime.fromisoformat(after[0]), bytes.fromhex(after[1])
+        query = query.where(is_after((status_at, task_id), previous, descending=True))
     tasks = [Task(**row._asdict()) for row in session.execute(query.limit(limit + 1))]
     fitting = fit_page(tasks[:limit], lambda task: task.stored_bytes)
     page, next_token = pagination.paginate(

@@ -34,6 +34,7 @@ from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import MAX_JOB_EVENTS, BulkSelection
 from restante.storage.clock import database_now, format_timestamp
+from restante.storage.keyset import is_after, is_up_to
 from restante.storage.repeated_select import RepeatedSelect, Values
 from restante.storage.transaction import Database
 
@@ -93,16 +94,14 @@ def select_waiting(
 
 def _scan_scheduled(database: Database, search: _Search) -> Iterator[Any]:
     """Yield the scheduled events that match, the earliest first."""
-    due_at, event_id = ScheduledEvent.due_at, ScheduledEvent.event_id
+    key = ScheduledEvent.due_at, ScheduledEvent.event_id
 
     def read_step(session: Session, after: Any) -> tuple[list[Any], Any]:
         keys = _SCHEDULED_KEYS.where(ScheduledEvent.tenant_id == search.tenant_id)
         if after:
-            is_later = (due_at > after.due_at) | (event_id > after.event_id)
-            keys = keys.where(due_at >= after.due_at, is_later)
+            keys = keys.where(is_after(key, (after.due_at, after.event_id)))
         if last := session.execute(keys.offset(SCAN_SIZE - 1).limit(1)).first():
-            is_within = (due_at < last.due_at) | (event_id <= last.event_id)
-            keys = keys.where(due_at <= last.due_at, is_within)
+            keys = keys.where(is_up_to(key, (last.due_at, last.event_id)))
         is_match = _build_condition(search, ScheduledEvent)
         query = keys.add_columns(ScheduledEvent.recipient_id).where(is_match)
         return list(session.execute(query)), last

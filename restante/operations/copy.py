@@ -11,19 +11,18 @@ import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from sqlalchemy import (
     Column,
     LargeBinary,
     RowMapping,
     Table,
-    and_,
     delete,
     exists,
+    func,
     insert,
     literal,
-    or_,
     select,
     update,
 )
@@ -38,6 +37,7 @@ from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.stats import Sample
 from restante.models.types import as_stored, without_conversion
 from restante.operations.epochs import COPYING, current
+from restante.storage.keyset import is_after
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {
@@ -61,7 +61,13 @@ _ACTIVITY_TABLES = (
 )
 """The tables that change whenever a database is in use."""
 
-ProgressReporter = Callable[[str], None]
+
+class ProgressDisplay(Protocol):
+    """Shows how far the copy has come."""
+
+    def start_step(self, label: str, *, total: int, unit: str) -> None: ...
+
+    def advance(self, count: int) -> None: ...
 
 
 class CopyError(RestanteError):
@@ -86,19 +92,10 @@ def copied_tables() -> list[Table]:
     return [*first, DatabaseEpoch.__table__]
 
 
-def copy(
-    source: Session,
-    target: Database,
-    report: ProgressReporter,
-    on_rows: Callable[[int], None] = lambda _: None,
-) -> dict[str, TableChecksum]:
-    """Copy all rows that one source transaction sees, resuming an interrupted copy.
+def copy(source: Session, target: Database, progress: ProgressDisplay) -> dict[str, TableChecksum]:
+    """Copy and verify all rows that one source transaction sees, resuming an interrupted copy.
 
     Call `finish` afterwards.
-
-    Args:
-        report: Called with a line of progress after each table.
-        on_rows: Called with the number of rows in each batch that was copied.
 
     Returns:
         The checksum of each table, by name.
@@ -107,11 +104,17 @@ def copy(
         CopyError: The target holds other data, or differs from the source after copying.
     """
     target.run(lambda session: _mark_target(source, session))
+    tables = copied_tables()[:-1]
+    total = _count_rows(source, tables)
+    progress.start_step("Copying", total=total, unit="rows")
+    progress.advance(target.run(partial(_count_rows, tables=tables)))
+    for table in tables:
+        _copy_rows(source, target, table, progress.advance)
+    progress.start_step("Verifying", total=total, unit="rows")
     checksums: dict[str, TableChecksum] = {}
-    for table in copied_tables()[:-1]:
-        _copy_rows(source, target, table, on_rows)
+    for table in tables:
         expected = checksum_table(source, table)
-        actual = target.run(partial(checksum_table, table=table))
+        actual = target.run(partial(checksum_table, table=table, on_rows=progress.advance))
         if expected != actual:
             raise CopyError(
                 f"The table {table.name} has different contents in the source ({expected.rows} "
@@ -120,7 +123,6 @@ def copy(
                 "upgrade` on it, and copy again."
             )
         checksums[table.name] = actual
-        report(f"Copied {table.name}: {actual.rows} rows")
     return checksums
 
 
@@ -140,12 +142,15 @@ def load_epoch_row(session: Session) -> RowMapping:
     return session.execute(select(DatabaseEpoch.__table__)).mappings().one()
 
 
-def checksum_table(session: Session, table: Table) -> TableChecksum:
-    """Compute a table's checksum, reading it in batches by primary key."""
+def checksum_table(
+    session: Session, table: Table, on_rows: Callable[[int], None] = lambda _: None
+) -> TableChecksum:
+    """Compute a table's checksum. `on_rows` gets the size of each batch that was read."""
     rows, total = 0, 0
     for batch in _iter_batches(session, table, None):
         rows += len(batch)
         total += sum(int.from_bytes(_hash_row(row), "big") for row in batch)
+        on_rows(len(batch))
     return TableChecksum(rows, total % 2**256)
 
 
@@ -182,6 +187,11 @@ def _mark_target(source: Session, session: Session) -> None:
     session.execute(insert(DatabaseEpoch), {**old, "epoch_id": mark})
 
 
+def _count_rows(session: Session, tables: Sequence[Table]) -> int:
+    counts = (select(func.count()).select_from(table) for table in tables)
+    return sum(session.execute(count).scalar_one() for count in counts)
+
+
 def _copy_rows(
     source: Session, target: Database, table: Table, on_rows: Callable[[int], None]
 ) -> None:
@@ -205,7 +215,7 @@ def _iter_batches(
     while True:
         query = select(*map(as_stored, table.c)).order_by(*key).limit(limit)
         if after is not None:
-            query = query.where(_is_after(key, after))
+            query = query.where(is_after(key, after))
         rows = session.execute(query).mappings().all()
         if rows:
             yield rows
@@ -214,17 +224,9 @@ def _iter_batches(
         after = [rows[-1][column.key] for column in key]
 
 
-def _is_after(key: Sequence[Column[Any]], after: Sequence[Any]) -> Any:
-    """Build `(a, b) > (x, y)` in a form for which every database uses the index."""
-    column, value = key[0], after[0]
-    if len(key) == 1:
-        return column > value
-    return and_(column >= value, or_(column > value, _is_after(key[1:], after[1:])))
-
-
 def _last_key(session: Session, table: Table) -> Sequence[Any] | None:
     key = list(table.primary_key)
-    newest = select(*key).order_by(*(column.desc() for column in key)).limit(1)
+    newest = select(*map(as_stored, key)).order_by(*(column.desc() for column in key)).limit(1)
     return session.execute(newest).one_or_none()
 
 

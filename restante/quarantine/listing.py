@@ -6,7 +6,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Select, and_, or_, select
+from sqlalchemy import Select, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -23,6 +23,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.selection import build_failure_conditions, choose_index_hint
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
+from restante.storage.keyset import is_after
 from restante.storage.loading import select_count
 from restante.storage.pagination import Page
 
@@ -72,12 +73,8 @@ def list_quarantined(
         .limit(limit + 1)
     )
     if position is not None:
-        last_at, last_signature = datetime.fromisoformat(position[0]), position[1]
-        event_id = bytes.fromhex(position[2])
-        tie_break = or_(
-            signature < last_signature, and_(signature == last_signature, id_ < event_id)
-        )
-        query = query.where(at <= last_at, or_(at < last_at, and_(at == last_at, tie_break)))
+        previous = datetime.fromisoformat(position[0]), position[1], bytes.fromhex(position[2])
+        query = query.where(is_after((at, signature, id_), previous, descending=True))
     rows = session.execute(query).all()
     event_ids = [row.event_id for row in rows[:limit]]
     last = failures.load_last_failures(session, event_ids)

@@ -31,6 +31,7 @@ from restante.models.types import not_null
 from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now, format_timestamp
+from restante.storage.keyset import is_after
 from restante.storage.loading import select_count
 from restante.storage.repeated_select import RepeatedSelect
 
@@ -207,9 +208,8 @@ def list_answered(
     key = ("answers", person.public_id)
     query = select(Answer).order_by(Answer.answered_at.desc(), Answer.event_id.desc())
     if (before := _decode_position(session, key, token)) is not None:
-        at, event_id = before
         query = query.where(
-            Answer.answered_at <= at, or_(Answer.answered_at < at, Answer.event_id < event_id)
+            is_after((Answer.answered_at, Answer.event_id), before, descending=True)
         )
     query = query.where(Answer.recipient_id.in_([agent.id for agent in inboxes]))
     found = session.scalars(query.limit(limit + 1)).all()

@@ -6,9 +6,10 @@ hooks. The tables are defined in `restante.models`.
     Connections      engine, url, diagnostics
     Transactions     transaction, session, failures, application
     Frequent work    group_commit, delivery_session, statements, sqlite_statements, key_list
-    Query helpers    clock, due, loading, lookups, numbering, pagination, prune, repeated_select,
-                     tenant_status, text
+    Query helpers    clock, due, keyset, loading, lookups, numbering, pagination, prune,
+                     repeated_select, tenant_status, text
     Schema upgrades  migrate, upgrade
+    Disk space       sqlite_space
 
 `application` lets operations join an application's own transaction. `mysql` holds the code for MySQL,
 MariaDB and OceanBase, including failover and the detection of lost commits.

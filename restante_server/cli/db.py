@@ -169,14 +169,15 @@ def db_copy(url: str) -> None:
     with (
         open_idle_database(settings, "source") as source,
         open_idle_database(target_settings, "target") as target,
-        Progress("Copying", unit="rows") as progress,
+        Progress("Reading the source") as progress,
     ):
 
         def copy_tables(session: Session) -> tuple[Any, ...]:
             before = copy.load_epoch_row(session), copy.checksum_activity(session)
-            return *before, copy.copy(session, target, progress.print_line, progress.advance)
+            return *before, copy.copy(session, target, progress)
 
         epoch, activity, contents = source.run(copy_tables)
+        progress.start_step("Checking that the source is unchanged")
         _require_idle(source, "source")
         if source.run(copy.checksum_activity) != activity:
             raise CopyError(

@@ -23,6 +23,7 @@ from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
+from restante.storage.keyset import is_after
 
 
 class FoundClaim(NamedTuple):
@@ -106,7 +107,7 @@ def list_live_claims(
     list_key = ("claims", agent.public_id, consumer or "")
     rank, number = InboxEvent.rank, InboxEvent.sequence_number
     if (after := pagination.decode(session, list_key, token)) is not None:
-        live = live.where((rank > after[0]) | ((rank == after[0]) & (number > after[1])))
+        live = live.where(is_after((rank, number), after))
     size = stored_size(EventContent.envelope, *SAVED_COLUMNS)
     sizes = live.with_only_columns(rank, number, InboxEvent.payload_bytes, size)
     rows = session.execute(sizes.limit(limit + 1)).all()

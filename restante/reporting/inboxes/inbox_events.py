@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, SQLColumnExpression, and_, or_, select, union_all
+from sqlalchemy import ColumnElement, SQLColumnExpression, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -41,6 +41,7 @@ from restante.reporting.events.event_timing import EventTiming, load_timings
 from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP
 from restante.storage import pagination
 from restante.storage.clock import database_now
+from restante.storage.keyset import is_after
 from restante.storage.loading import count_rows
 
 _NUMBER = InboxEvent.sequence_number
@@ -268,11 +269,12 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> l
     else:
         return []
     if page.after is not None:
-        is_next = page.follows(event_id, bytes.fromhex(page.after[1]))
-        if page.after[0] is not None:
-            at = datetime.fromisoformat(page.after[0])
-            is_next = or_(page.follows(due_at, at), and_(due_at == at, is_next))
-        query = query.where(is_next)
+        at, last_id = page.after[0], bytes.fromhex(page.after[1])
+        if at is None:
+            query = query.where(page.follows(event_id, last_id))
+        else:
+            previous = datetime.fromisoformat(at), last_id
+            query = query.where(is_after((due_at, event_id), previous, descending=page.descending))
     return [ListedRow(*row) for row in session.execute(query)]
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import delete, inspect, select, update
@@ -48,7 +50,7 @@ def source_database(tmp_path: Path) -> Iterator[TestDatabase]:
 def move(source_database: TestDatabase, new: TestDatabase) -> dict[str, Any]:
     def work(session: Session) -> dict[str, Any]:
         history = copying.load_epoch_row(session)
-        found = copy(session, new, lambda _: None)
+        found = copy(session, new, Mock())
         new.run(lambda s: copying.finish(s, history))
         return {name: content.rows for name, content in found.items()}
 
@@ -164,6 +166,23 @@ def test_interrupted_copy_blocks_serving_and_resumes(
     assert database.run(epochs.current) == source_database.run(epochs.current)
 
 
+def test_progress_of_each_step_ends_at_its_total_also_after_resuming(
+    source_database: TestDatabase, database: TestDatabase
+) -> None:
+    fill(source_database)
+    for _ in ("first run", "resumed"):
+        progress = Mock()
+        checksums = source_database.run(partial(copy, target=database, progress=progress))
+        total = sum(checksum.rows for checksum in checksums.values())
+        steps: list[list[Any]] = []
+        for name, args, options in progress.mock_calls:
+            if name == "start_step":
+                steps.append([*args, options["total"], 0])
+            else:
+                steps[-1][-1] += args[0]
+        assert steps == [["Copying", total, total], ["Verifying", total, total]]
+
+
 def test_non_empty_target_is_rejected_and_unchanged(
     source_database: TestDatabase, database: TestDatabase
 ) -> None:
@@ -178,7 +197,7 @@ def test_non_empty_target_is_rejected_and_unchanged(
 def test_partial_copy_of_another_source_is_rejected(
     source_database: TestDatabase, database: TestDatabase
 ) -> None:
-    source_database.run(lambda session: copy(session, database, lambda _: None))
+    source_database.run(lambda session: copy(session, database, Mock()))
     source_database.run(epochs.advance)  # the source was used again
     with pytest.raises(CopyError, match="made before the source changed"):
         move(source_database, database)
@@ -189,7 +208,7 @@ def test_row_added_during_copy_is_detected(
 ) -> None:
     inbox = make_tenant(source_database).agent()
     inbox.publish()
-    source_database.run(lambda session: copy(session, database, lambda _: None))
+    source_database.run(lambda session: copy(session, database, Mock()))
     gone = delete(EventContent)
     database.run(lambda session: session.execute(gone))
     changed = update(InboxEvent).values(attempts=3)
