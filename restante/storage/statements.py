@@ -35,6 +35,8 @@ from restante.storage.transaction import may_wait, retry_on_duplicate
 
 MAX_KEYS = 500
 """The number of keys at which a statement is split. MariaDB turns 1,000 IN values into a join."""
+LARGE_VALUE_BYTES = 500
+"""About the size of a completed event's content. See `_move_if_large`."""
 
 Values = Mapping[str, Any]
 
@@ -214,13 +216,23 @@ class BulkUpdate:
         model: The table.
         columns: The columns for which each row has a value.
         inputs: The names of each row's further values, which only `expressions` use.
+        clears: A large column to set to NULL, in such a way that its space is reused.
         expressions: The new values of other columns. They can use a row's values with `bindparam`.
     """
 
     def __init__(
-        self, model: type[Model], *columns: str, inputs: Sequence[str] = (), **expressions: Any
+        self,
+        model: type[Model],
+        *columns: str,
+        inputs: Sequence[str] = (),
+        clears: str | None = None,
+        **expressions: Any,
     ) -> None:
         table = model.__table__
+        self._sqlite_move = ""
+        if clears is not None:
+            expressions[clears] = None
+            self._sqlite_move = f", {_move_if_large(table, clears)}"
         own = {name: bindparam(name, type_=table.c[name].type) for name in columns}
         statement = update(model).with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
         self._sql = _Sql(statement.values(own | expressions))
@@ -249,7 +261,8 @@ class BulkUpdate:
             named = dict(zip(self._parameters, values, strict=True))
             sql, arguments[values] = self._sql.sqlite.bind(named)
         value_sets = [(*arguments[values], *key) for key, values in rows]
-        sqlite_statements.execute(connection, f"{sql} WHERE {self._sqlite_where}", value_sets)
+        sql = f"{sql}{self._sqlite_move} WHERE {self._sqlite_where}"
+        sqlite_statements.execute(connection, sql, value_sets)
 
 
 class BulkDelete:
@@ -270,6 +283,16 @@ class BulkDelete:
             return
         render = partial(rendering.render_delete, connection.dialect, self._table, self._columns)
         _defer(session, connection, [render(part) for part in _split(keys)])
+
+
+def _move_if_large(table: Table, column: str) -> str:
+    """Return the SQLite assignment that moves a row to the table's end if its column is large.
+
+    SQLite adds rows only at the end of a table, so it never uses the gap that a shortened row leaves.
+    A page that its rows have left is reused. Moving a small row would leave a larger gap than it closes.
+    """
+    end = f"(SELECT max(rowid) + 1 FROM {table.name})"  # noqa: S608 - not user input
+    return f"rowid = CASE WHEN length(`{column}`) > {LARGE_VALUE_BYTES} THEN {end} ELSE rowid END"
 
 
 def _match_key(columns: Sequence[str]) -> str:

@@ -35,6 +35,7 @@ from restante.models.base import TABLE_OPTIONS
 from restante.models.types import Hash
 from restante.storage.failures import error_code
 from restante.storage.mysql.oceanbase import is_oceanbase, try_lock_upgrades
+from restante.storage.sqlite_space import enable_shrinking
 
 VERSION_TABLE = "restante_alembic_version"
 JOURNAL_TABLE = "restante_alembic_journal"
@@ -85,6 +86,8 @@ def exclusive_transaction(engine: Engine) -> Iterator[Connection]:
             if orphan := connection.exec_driver_sql(_FIND_ORPHAN).scalar():
                 raise RuntimeError(f"A row of {orphan} has no parent, so nothing was changed.")
             connection.commit()
+            driver: Any = connection.connection.dbapi_connection
+            enable_shrinking(driver)
         return
     with engine.connect() as connection:
         hold_lock = _hold_row_lock if is_oceanbase(connection.dialect) else _hold_named_lock

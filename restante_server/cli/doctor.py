@@ -188,7 +188,9 @@ def check_disk_space(engine: Engine) -> Iterator[Finding]:
         yield Finding.warning(
             "disk_space",
             f"The disk of {disk.folder} has only {disk.free_mib} MiB free. When it is full, the "
-            "server rejects new events. Free up space or enlarge the disk.",
+            "server rejects new events. Free up space, enlarge the disk, or lower "
+            "RESTANTE_ARCHIVE_DAYS or RESTANTE_RETENTION_DAYS, after which the database file "
+            "shrinks by itself.",
         )
 
 

@@ -29,6 +29,7 @@ from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
+from restante.storage.sqlite_space import release_free_pages
 from restante_server.jobs.base import Job, JobResult
 
 EXPIRY_COLUMNS = (
@@ -94,7 +95,7 @@ _DUE = DueQuery(
 
 
 def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResult:
-    """Delete one bounded batch from each table, and report the quarantines that have lasted."""
+    """Delete one bounded batch from each table, shrink a SQLite file, and report old quarantines."""
     retention = timedelta(seconds=job.database.context.limits.retention_seconds)
     ages = job.database.run(_DUE.load_ages)
     deleted: dict[str, int] = {}
@@ -118,6 +119,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     if ages.get(inbox.LeaseLapse.report_at, timedelta.min) >= timedelta(0):
         job.database.run(report_overdue_quarantines)
     deleted["node"] = job.database.run(prune_nodes)
+    deleted["free_page"] = release_free_pages(job.database)
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
         or assignments >= PRUNE_BATCH_SIZE

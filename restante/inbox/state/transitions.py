@@ -729,7 +729,7 @@ _UPDATES: dict[type, BulkUpdate] = {
     _UnsettledColumns: BulkUpdate(InboxEvent, *_UnsettledColumns._fields, **_NO_LEASE),
     _HeadColumns: BulkUpdate(InboxEvent, *_HeadColumns._fields),
 }
-_SAVE_RESULT = BulkUpdate(EventContent, "result", payload=None, question=None, answer=None)
+_SAVE_RESULT = BulkUpdate(EventContent, "result", clears="payload", question=None, answer=None)
 _SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts")
 _REQUEST_CANCEL = BulkUpdate(InboxEvent, cancel_requested=True)
 _CANCEL_SCHEDULED = BulkUpdate(

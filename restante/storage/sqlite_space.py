@@ -1,0 +1,89 @@
+"""Return the free pages of a SQLite file to the disk, while the server runs.
+
+This uses SQLite's incremental vacuum (https://www.sqlite.org/pragma.html#pragma_auto_vacuum). It
+moves pages from the end of the file into free ones, so it also works on an almost full disk.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from sqlalchemy.orm import Session
+
+from restante.storage.transaction import Database
+
+SPARE_PAGES = 256
+"""This many free pages (1 MiB) stay, so that steady traffic does not resize the file."""
+BATCH_PAGES = 256
+"""The pages that one transaction releases, while all other transactions wait."""
+MAX_BATCHES = 100
+
+_INCREMENTAL = 2
+_KEEPS_ITS_SIZE = (
+    "The SQLite file cannot return free space to the disk yet, because it must be rebuilt once, "
+    "and %s. The database works as before. Run `restante db upgrade` again later."
+)
+
+log = logging.getLogger("restante.upgrade")
+
+
+def enable_shrinking(driver: sqlite3.Connection) -> None:
+    """Rebuild a file that does not support incremental vacuum yet. Call it outside a transaction.
+
+    If the rebuild is impossible, this logs a warning and leaves the file as it is.
+    """
+    mode, file, used_bytes = driver.execute(
+        "SELECT auto_vacuum, file, (page_count - freelist_count) * page_size FROM pragma_auto_vacuum,"
+        " pragma_database_list, pragma_page_count, pragma_freelist_count, pragma_page_size"
+        " WHERE name = 'main'"
+    ).fetchone()
+    if mode == _INCREMENTAL:
+        return
+    # The rebuild writes a temporary copy, and then the same pages to the write-ahead log.
+    if shutil.disk_usage(Path(file).parent).free < 2 * used_bytes:
+        log.warning(_KEEPS_ITS_SIZE, f"that needs {2 * used_bytes // 2**20 + 1} MiB of free space")
+        return
+    try:
+        driver.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}")
+        driver.execute("VACUUM")
+        driver.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    except sqlite3.OperationalError as error:
+        log.warning(_KEEPS_ITS_SIZE, f"that failed ({error})")
+
+
+def release_free_pages(database: Database) -> int:
+    """Shrink a SQLite file by up to 100 MiB, in short transactions, and return the pages released.
+
+    On other databases, this does nothing.
+    """
+    if database.engine.dialect.name != "sqlite":
+        return 0
+    total = 0
+    for _ in range(MAX_BATCHES):
+        released = database.run(_release_batch)
+        total += released
+        if released < BATCH_PAGES:
+            break
+    if total:
+        # The file shrinks only at a checkpoint, which a quiet server would not reach for a long time.
+        with closing(database.engine.raw_connection()) as connection:
+            connection.cursor().execute("PRAGMA wal_checkpoint(PASSIVE)")
+    return total
+
+
+def _release_batch(session: Session) -> int:
+    before = _count_free_pages(session)
+    # Python's driver would stop a single statement for all pages after the first page.
+    for _ in range(min(before - SPARE_PAGES, BATCH_PAGES)):
+        session.connection().exec_driver_sql("PRAGMA incremental_vacuum(1)").close()
+    return before - _count_free_pages(session)
+
+
+def _count_free_pages(session: Session) -> int:
+    count: Any = session.connection().exec_driver_sql("PRAGMA freelist_count").scalar_one()
+    return int(count)
