@@ -29,6 +29,7 @@ from bench.scenarios import (
     callbacks,
     connected,
     idle,
+    month,
     noisy_neighbor,
     outbox_and_callback,
     replicas,
@@ -65,6 +66,7 @@ SCENARIOS = {
     "returning": Scenario(returning.run, ["sqlite"], ["nats"]),
     "connected": Scenario(connected.run, ["sqlite"], ["nats"], tuned=False),
     "idle": Scenario(idle.run, list(NAMES), tuned=False),
+    "month": Scenario(month.run, ["sqlite", "mariadb"], tuned=False),
     "noisy_neighbor": Scenario(noisy_neighbor.run, ["mariadb"]),
     "snapshot": Scenario(snapshot.run, ["mariadb"]),
 }

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import argparse
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from html import escape
 from pathlib import Path
 
@@ -278,6 +278,48 @@ def format_idle(results: Sequence[Result]) -> str:
     ]
     size = "{agents:,} agents, {events:,} completed events".format_map(results[0])
     return _format_table([size, *(NAMES[result["kind"]] for result in results)], rows)
+
+
+def format_month(results: Result) -> str:
+    """Format the CPU time of each operation at both sizes, and the size of the SQLite file."""
+    columns = [(kind, size) for kind in list_month_kinds(results) for size in results["sizes"]]
+    header = [f"{NAMES[kind]}, {size['events']:,}" for kind, size in columns]
+
+    def format_group(group: str, title: str, format_cost: Callable[[float], str]) -> str:
+        costs = [size[kind][group] for kind, size in columns]
+        names = dict.fromkeys(name for each in costs for name in each)
+        rows = [
+            [name, *(format_cost(each[name]) if name in each else "-" for each in costs)]
+            for name in names
+        ]
+        return _format_table([title, *header], rows)
+
+    searches = [size[kind]["search"] for kind, size in columns]
+    search_rows = [
+        [f"By {name}", *(f"{each['seconds'][name]:.1f} s" for each in searches)]
+        for name in searches[0]["seconds"]
+    ]
+    slowest = (format_ms(each["slowest_publish_ms"]) for each in searches)
+    search_rows.append(["The slowest publish meanwhile", *slowest])
+    files = [
+        [
+            f"{file['events']:,} events with payloads of {file['payload_bytes']:,} bytes",
+            f"{file['bytes'] / 2**20:,.0f} MiB",
+            f"{file['compact_bytes'] / 2**20:,.0f} MiB",
+        ]
+        for file in results["files"]
+    ]
+    return _join_blocks(
+        format_group("quick", "CPU time", lambda seconds: format_ms(1000 * seconds)),
+        format_group("long", "CPU time of a long operation", lambda seconds: f"{seconds:,.1f} s"),
+        _format_table(["Time to find the oldest event", *header], search_rows),
+        _format_table(["SQLite file", "Size", "After `VACUUM`"], files),
+    )
+
+
+def list_month_kinds(results: Result) -> list[str]:
+    """Return the databases that the scenario `month` has measured."""
+    return [kind for kind in NAMES if kind in results["sizes"][0]]
 
 
 def format_missed_targets(results: Results) -> str:
