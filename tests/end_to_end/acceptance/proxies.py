@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import trustme
 
 from tests.support.paths import ROOT
@@ -72,6 +73,15 @@ class ReverseProxy(ABC):
         """End all that was started."""
         for process in self.processes:
             process.kill_group()
+
+    def is_connected_to(self, port: int) -> bool:
+        """Return whether the proxy has an open connection to this port."""
+        main = psutil.Process(self.processes[0].pid)
+        return any(
+            connection.status == psutil.CONN_ESTABLISHED and connection.raddr.port == port
+            for process in (main, *main.children())
+            for connection in process.net_connections("tcp")
+        )
 
     def _listens(self) -> bool:
         assert self.processes[0].is_running(), self.processes[0].tail()

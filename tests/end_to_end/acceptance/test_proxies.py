@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from uuid import uuid4
 
 import httpx
+import psutil
 import pytest
 import trustme
 
@@ -23,12 +24,15 @@ from restante_agent import Client
 from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx, ReverseProxy, Traefik
 from tests.end_to_end.acceptance.sources import SECRET, GitHubSource
 from tests.support.deployment import Deployment
+from tests.support.http_client import bearer
 from tests.support.listening import Listener
 from tests.support.ports import free_port
+from tests.support.processes import Process
 from tests.support.programs.octokit import sign_with_octokit
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
+from tests.support.world import Caller
 
 pytestmark = pytest.mark.version_matrix(reason="repeats each check for four reverse proxies")
 
@@ -218,6 +222,38 @@ def test_signed_requests_work_through_proxy(
             assert client.memory.get(key).value == key
 
 
+@pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
+def test_long_poll_of_a_client_that_has_gone_claims_nothing(
+    start_proxy: Callable[..., ReverseProxy],
+    server_and_port: tuple[Deployment, int],
+    authority: trustme.CA,
+    tmp_path: Path,
+    protocol: str,
+) -> None:
+    one, port = server_and_port
+    proxy, agent = start_proxy(urlsplit(one.served.url).netloc, port), one.add_agent()
+    one.publish(recipients=[agent.id])
+    (first,) = agent.claim()
+    # The acknowledgement shows that the long poll has reached the server.
+    ack = {"event_id": first["event_id"], "claim_generation": first["claim_generation"]}
+    authority.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
+    command = ["curl", protocol, "--noproxy", "*", "--cacert", str(trusted)]
+    command += ["--oauth2-bearer", agent.token, "--header", "Content-Type: application/json"]
+    command += ["--data", json.dumps({"ack": [ack], "wait_seconds": 30})]
+    client = Process([*command, proxy.url + agent.address("A/inbox/claim")], log=tmp_path / "log")
+    (worker,) = map(psutil.Process, one.served.worker_pids())
+    try:
+        wait_until(lambda: agent.get("A/inbox/stats").json["claimed"] == 0, "the long poll")
+        worker.suspend()  # Otherwise the end of the long poll could close the connection.
+        client.kill_group()
+        wait_until(lambda: not proxy.is_connected_to(one.served.port), "the proxy to disconnect")
+    finally:
+        client.kill_group()
+        worker.resume()
+    one.publish(recipients=[agent.id])
+    assert [event["attempts"] for event in agent.claim()] == [1]
+
+
 @pytest.fixture(scope="module")
 def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitHubSource:
     return GitHubSource(server_and_port[0], tls)
@@ -281,6 +317,41 @@ def test_deliveries_wait_for_a_server_that_restarts(
         accepted + len(sent),
         duplicates,
     )
+
+
+@pytest.mark.timeout(240, func_only=True)
+def test_long_polls_wait_for_a_server_that_restarts(
+    start_proxy: Callable[..., ReverseProxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+) -> None:
+    """A stopping server ends each long poll at once, so agents send requests as fast as they can."""
+
+    def poll(agent: Caller) -> None:
+        url, headers = proxy.url + agent.address("A/inbox/claim"), bearer(agent.token)
+        with httpx.Client(verify=tls, trust_env=False, timeout=120, headers=headers) as client:
+            while True:
+                is_last = has_restarted.is_set()
+                statuses.append(client.post(url, json={"wait_seconds": 1}).status_code)
+                if is_last:
+                    return
+
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    agents, has_restarted = [one.add_agent() for _ in range(8)], threading.Event()
+    statuses: list[int] = []
+    with ThreadPoolExecutor(len(agents)) as pool:
+        polls = [pool.submit(poll, agent) for agent in agents]
+        try:
+            wait_until(lambda: len(statuses) >= len(agents), "the first long polls")
+            for _ in range(3):
+                assert one.served.stop() == 0
+                one.served.restart()
+        finally:
+            has_restarted.set()
+    for finished in polls:
+        finished.result()
+    assert [status for status in statuses if status != 200] == []
 
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
