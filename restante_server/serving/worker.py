@@ -7,6 +7,8 @@ import random
 import socket
 import time
 from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -15,6 +17,7 @@ from gunicorn.workers.ggevent import GeventWorker
 
 from restante_server.jobs.runtime import Runtime
 from restante_server.serving.connections import ClientConnection, OpenConnections
+from restante_server.serving.listener import Listener
 from restante_server.serving.sockets import BufferedSocket, DeadlineBody, ErrorPageSocket
 from restante_server.serving.stream_handoff import with_detached_streams
 from restante_server.streams import EndReason
@@ -77,12 +80,19 @@ class RestanteWorker(GeventWorker):
         if samples := self.runtime.state.sample_process:
             samples.resume(self.runtime.state.database)
 
+    def server_class(self, listener: socket.socket, *, spawn: Any, **_: Any) -> Listener:
+        """Return the server for a listening socket.
+
+        With several workers, gunicorn's own accepts one connection per turn of the event loop
+        instead of 100. The rest would wait in the listen queue, where tenants do not take turns.
+        """
+        # gunicorn asks for the address with each connection, which fails once the socket is closed.
+        address = listener.getsockname()
+        handle = partial(self.handle, SimpleNamespace(getsockname=lambda: address))
+        return Listener(listener, handle=handle, spawn=spawn)
+
     def run(self) -> None:
         tune_garbage_collector()
-        # With several workers, gunicorn accepts one connection per turn of the event loop instead
-        # of 100. The rest would wait in the listen queue, where tenants do not take turns. This
-        # changes only the worker's own copy of the settings.
-        self.cfg.set("workers", 1)
         try:
             super().run()
         finally:

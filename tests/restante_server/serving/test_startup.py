@@ -16,12 +16,13 @@ pytestmark = pytest.mark.quick
 def test_one_of_several_workers_accepts_connections_in_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    server = Mock(max_accept=ggevent.StreamServer.max_accept, pool=ggevent.Pool(1))
-    monkeypatch.setattr(ggevent, "StreamServer", Mock(return_value=server))
+    server = Mock(max_accept=worker.Listener.max_accept, pool=ggevent.Pool(1))
+    monkeypatch.setattr(worker, "Listener", Mock(return_value=server))
     monkeypatch.setattr(worker, "tune_garbage_collector", Mock())
     stopped = object.__new__(worker.RestanteWorker)
     stopped.cfg, stopped.runtime, stopped.sockets = Config(), Mock(), [Mock()]
     stopped.alive, stopped.worker_connections = False, 10
+    stopped.wsgi = stopped.log = Mock()
     stopped.cfg.set("workers", 2)
     stopped.run()
     server.start.assert_called_once()
