@@ -57,6 +57,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "nginx": debian.nginx,
     "HAProxy": debian.haproxy,
     "Caddy": debian.caddy,
+    "Apache": debian.apache,
     "Tinyproxy": debian.tinyproxy,
     "promtool": debian.promtool,
     "Alertmanager": debian.alertmanager,
@@ -88,6 +89,7 @@ TOOLS: dict[str, Callable[[], object]] = {
 
 OUTSIDE_CI = (
     "Alertmanager",
+    "Apache",
     "GNOME Keyring",
     "gitea",
     "kube-apiserver",

@@ -30,6 +30,10 @@ HEARTBEAT_WAIT_SECONDS = 310
 PUBLIC_PATH = "/problems"
 UNNORMALIZED_PATHS = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/problems")
 """Paths that return 404 unless a proxy normalizes them."""
+ESCAPED_PATH = "/problems%2Fnot-found"
+"""A path that returns 200 unless a proxy rejects its escape or encodes it again."""
+KEY_PATH = "/problems/a%2Fb%20%23%25%3B%3F%C3%A9"
+"""A path with the escapes that a memory key can have."""
 LARGE_BODY_BYTES = 7 * 1024 * 1024
 NETWORK_ERRORS = (OSError, HTTPException)
 _HEADER = re.compile(r"(?ai)(?!(?:host|(?:proxy-)?authorization):)([\w.-]+):[ \t]*([ -~]+)")
@@ -139,12 +143,14 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
             "PUT requests do not reach the server. Configure the proxy to forward all HTTP methods."
         )
         yield Finding.warning("methods", message)
-    if any(send_request(f"{url}{path}").status != 404 for path in UNNORMALIZED_PATHS):
+    if not _forwards_paths_unchanged(url):
         yield Finding.warning(
             "paths",
-            "The proxy rewrites request paths, which breaks request signatures. The proxy must not "
-            "merge slashes, resolve dot segments or decode paths (nginx: use proxy_pass without a "
-            "path or trailing slash; Traefik: set sanitizePath=false).",
+            "The proxy rewrites or rejects request paths, which breaks request signatures and some "
+            "memory keys. The proxy must not merge slashes, resolve dot segments or decode paths, "
+            "and must accept escapes such as %2F (nginx: use proxy_pass without a path or trailing "
+            "slash; Traefik: set sanitizePath=false; Apache: set AllowEncodedSlashes NoDecode, and "
+            "add nocanon to ProxyPass).",
         )
     headers = {"Content-Type": "application/json"}
     try:
@@ -159,6 +165,14 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
             "The proxy rejected a request body of 7 MiB. Allow bodies of 8 MiB (nginx: "
             "client_max_body_size 25m).",
         )
+
+
+def _forwards_paths_unchanged(url: str) -> bool:
+    return (
+        all(send_request(f"{url}{path}").status == 404 for path in UNNORMALIZED_PATHS)
+        and send_request(f"{url}{ESCAPED_PATH}").status == 200
+        and send_request(f"{url}{KEY_PATH}").is_from_restante
+    )
 
 
 def _check_private_paths(url: str) -> Iterator[Finding]:

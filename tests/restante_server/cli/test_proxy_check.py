@@ -30,6 +30,7 @@ class Behaviour:
 
     issuer: str = ""
     path: Callable[[str], str] = str
+    refused_escapes: tuple[str, ...] = ()
     drops_authorization: bool = False
     drops_host: bool = False
     methods: tuple[str, ...] = ("GET", "POST", "PUT")
@@ -67,7 +68,7 @@ class ProxyHandler(BaseHTTPRequestHandler):
             self.tell(413, ours=False)
         elif len(token) > self.is_.largest_token:
             self.tell(400, ours=False)
-        elif path in self.is_.inside:
+        elif path in self.is_.inside or any(code in path for code in self.is_.refused_escapes):
             self.tell(404, ours=False)
         else:
             self.served(path, "" if self.is_.drops_authorization else token)
@@ -87,7 +88,7 @@ class ProxyHandler(BaseHTTPRequestHandler):
         elif path.startswith("/api/"):
             self.tell(401, WWW_Authenticate='Bearer error="invalid_token"' if token else "Bearer")
         else:
-            self.tell(200 if path in GOOD else 404)
+            self.tell(200 if unquote(path) in GOOD else 404)
 
     def streamed(self) -> None:
         if self.is_.holds is not None:
@@ -148,6 +149,10 @@ def decoded(path: str) -> str:
     return posixpath.normpath(unquote(path)) if "%2e" in path else path
 
 
+def encoded_again(path: str) -> str:
+    return path.replace("%", "%25")
+
+
 @pytest.mark.parametrize(
     ("behaviour", "subject", "remedy"),
     [
@@ -160,6 +165,10 @@ def decoded(path: str) -> str:
         (Behaviour(path=merged), "paths", "must not merge slashes"),
         (Behaviour(path=resolved), "paths", "resolve dot segments"),
         (Behaviour(path=decoded), "paths", "decode paths"),
+        (Behaviour(path=encoded_again), "paths", "nocanon"),
+        (Behaviour(refused_escapes=("%2F",)), "paths", "AllowEncodedSlashes NoDecode"),
+        (Behaviour(refused_escapes=("%25",)), "paths", "memory keys"),
+        (Behaviour(refused_escapes=("%3F",)), "paths", "memory keys"),
         (Behaviour(largest_body=1024 * 1024), "body_size", "client_max_body_size"),
         (Behaviour(inside=("/health/ready",)), "private_paths", "404"),
         (Behaviour(inside=("/metrics",)), "private_paths", "404"),

@@ -174,6 +174,11 @@ def alertmanager() -> list[str]:
     return [name]
 
 
+def apache() -> Path:
+    """Return the folder that has Apache and its modules, for `command`."""
+    return unpacked("apache2-bin", "apache2-bin", suite="stable")
+
+
 def gnome_keyring() -> Path:
     """Return the folder that has GNOME Keyring and D-Bus, for `command`."""
     return unpacked("gnome-keyring", "gnome-keyring", suite="stable")
