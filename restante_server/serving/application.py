@@ -30,7 +30,12 @@ from restante_server.serving.worker import RestanteWorker
 log = logging.getLogger("restante.serving")
 
 SHARED_MEMORY_DIR = "/dev/shm"  # noqa: S108 - gunicorn unlinks its file immediately.
-KEEPALIVE_SECONDS = 20
+KEEPALIVE_SECONDS = 620
+"""How long an idle connection stays open.
+
+A proxy must close it first, because it cannot repeat a POST that crosses the server's close. Caddy
+waits for 120 seconds, and Google Cloud's load balancer for 600.
+"""
 GRACEFUL_SECONDS = 30
 WORKER_TIMEOUT_SECONDS = 60
 REQUEST_CONNECTIONS = 1_000

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
+import gevent
 from gevent.event import Event
 from gunicorn.http.errors import LimitRequestHeaders
 
@@ -21,6 +22,12 @@ from restante_server.client_socket import ClientSocket
 
 MAX_HEAD_BYTES = 64 * 1024
 """The limit for a request line and its headers. gunicorn's own is 800 KB."""
+HEAD_TIMEOUT_SECONDS = 20.0
+"""The time allowed for a request line and its headers.
+
+It starts when the connection opens, or for a later request with its first byte. gunicorn has only
+one timer for this and for the much longer wait between requests.
+"""
 FREE_BYTES = 8 * 1024
 """The size up to which a request does not count against the allowance for anonymous callers."""
 STREAM_PIECE_BYTES = 64 * 1024
@@ -101,6 +108,7 @@ class ClientConnection:
 
     __slots__ = (
         "_connections",
+        "_head_deadline",
         "_hung_up",
         "_max_held",
         "_piece_bytes",
@@ -118,6 +126,7 @@ class ClientConnection:
         self.has_request = self.has_response = False
         self._max_held = self._piece_bytes = 0
         self._piece_seconds = 0.0
+        self._head_deadline: float | None = time.monotonic() + HEAD_TIMEOUT_SECONDS
 
     def start_request(self) -> None:
         """Treat the caller as anonymous, because a proxy uses one connection for many callers."""
@@ -147,8 +156,9 @@ class ClientConnection:
         self._connections.refund(self)
 
     def end_request(self) -> None:
-        """Free the request's memory."""
+        """Free the request's memory. The connection is idle until its next byte arrives."""
         self.has_request = self.has_response = False
+        self._head_deadline = None
         self._size = self._max_held = 0
         self._connections.refund(self)
 
@@ -163,10 +173,9 @@ class ClientConnection:
 
     def recv(self, size: int) -> bytes:
         """Receive up to `size` bytes. Raises LimitRequestHeaders, which gunicorn turns into 431."""
-        if not self.has_request and self._size >= MAX_HEAD_BYTES:
-            raise LimitRequestHeaders("The request headers are too large.")
         size = min(size, STREAM_PIECE_BYTES) if self._max_held else size
-        data: bytes = self._wait_for_client(self._socket.recv, size)
+        receive = self._socket.recv if self.has_request else self._receive_head
+        data: bytes = self._wait_for_client(receive, size)
         self._count(len(data))
         return data if self in self._connections.all else b""
 
@@ -176,6 +185,18 @@ class ClientConnection:
         sent = self._wait_for_client(self._socket.send, data)
         if sent < len(data):
             self._wait_for_client(self._socket.sendall, memoryview(data)[sent:])
+
+    def _receive_head(self, size: int) -> bytes:
+        """Receive a part of a request's head. After the deadline, report the connection's end."""
+        if self._size >= MAX_HEAD_BYTES:
+            raise LimitRequestHeaders("The request headers are too large.")
+        if self._head_deadline is None:
+            data = self._socket.recv(size)
+            self._head_deadline = time.monotonic() + HEAD_TIMEOUT_SECONDS
+            return data
+        with gevent.Timeout(max(self._head_deadline - time.monotonic(), 0.0), False):
+            return self._socket.recv(size)
+        return b""
 
     def _count(self, size: int) -> None:
         self._piece_bytes += size

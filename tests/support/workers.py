@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import http.client
 import json
-import time
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
 import psutil
 
-from restante_server.serving.application import KEEPALIVE_SECONDS
 from tests.support.serving import LiveServer
 
 MOST_TRIES = 500
@@ -24,8 +22,6 @@ class Connection:
 
     http: http.client.HTTPConnection
     pid: int
-    served: LiveServer
-    used_at: float = field(default_factory=time.monotonic)
 
     def call(
         self, path: str, token: str, body: Any = None, *, method: str | None = None
@@ -41,41 +37,26 @@ class Connection:
         """Send a request. Read the response later from `http`."""
         text = None if body is None else json.dumps(body).encode()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-        self.request(method or ("GET" if body is None else "POST"), path, text, headers)
-
-    def request(
-        self, method: str, path: str, body: bytes | str | None, headers: dict[str, str]
-    ) -> None:
-        """Send any request. A slow test may have left the connection idle until it must be replaced."""
-        if time.monotonic() - self.used_at > KEEPALIVE_SECONDS - 5:
-            self.http.close()
-            (replacement,) = _connect_to(self.served, {self.pid})
-            self.http = replacement.http
-        self.used_at = time.monotonic()
-        self.http.request(method, path, body, headers)
+        self.http.request(method or ("GET" if body is None else "POST"), path, text, headers)
 
 
 def connect_to_each(served: LiveServer) -> list[Connection]:
     """A connection to each worker of the server, in the order of their pids."""
     workers = set(served.worker_pids())
     assert len(workers) == served.workers
-    return _connect_to(served, workers)
-
-
-def _connect_to(served: LiveServer, wanted: set[int]) -> list[Connection]:
     found: dict[int, Connection] = {}
-    others, workers = [], served.worker_pids()
+    others = []
     for _ in range(MOST_TRIES):
-        if found.keys() == wanted:
+        if found.keys() == workers:
             break
         one = _connect(served, workers)
-        if one.pid in wanted - found.keys():
+        if one.pid not in found:
             found[one.pid] = one
         else:
             others.append(one)  # A busy worker leaves the next connection to another.
     for one in others:
         one.http.close()
-    assert found.keys() == wanted, "one worker took every connection"
+    assert found.keys() == workers, "one worker took every connection"
     return [found[pid] for pid in sorted(found)]
 
 
@@ -85,7 +66,7 @@ def _connect(served: LiveServer, workers: Iterable[int]) -> Connection:
     connection.getresponse().read()  # accepted, and by whom is known now
     port = connection.sock.getsockname()[1]
     (pid,) = [pid for pid in workers if port in find_client_ports(served, pid)]
-    return Connection(connection, pid, served)
+    return Connection(connection, pid)
 
 
 def find_client_ports(served: LiveServer, pid: int) -> set[int]:

@@ -51,7 +51,7 @@ class Ring:
         if path.endswith("/turn"):
             headers["Idempotency-Key"] = body["ack"][0]["event_id"]
         text = None if body is None else json.dumps(body)
-        worker.request(method, f"/api/v1/{path}", text, headers)
+        worker.http.request(method, f"/api/v1/{path}", text, headers)
 
     def call(self, worker: Connection, *request: Any) -> dict[str, Any]:
         self.request(worker, *request)
