@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, render_template, request, send_from_directory
+from flask import Blueprint, Response, render_template, request
 
 from blueprints.api_common.auth import public, requires
 from blueprints.public import problems
 from blueprints.public.manual_pages import FOLDER, INDEX, list_page_names, load_page, load_sidebar
 from blueprints.public.manual_search import MAX_QUERY_LENGTH, search
+from blueprints.public.static_files import send_release_file
 from restante.errors import NotFound
 
 blueprint = Blueprint("manual", __name__)
@@ -33,8 +34,7 @@ def find() -> Response:
 def read(name: str) -> Response:
     """Show a page, or send one of the images."""
     if name.startswith("images/"):
-        request.environ.pop("HTTP_RANGE", None)  # An invalid range would raise an error.
-        return send_from_directory(FOLDER / "images", name.removeprefix("images/"), max_age=300)
+        return send_release_file(FOLDER / "images", name.removeprefix("images/"))
     if name not in list_page_names():
         raise NotFound
     return _render("page.html", page=load_page(name))

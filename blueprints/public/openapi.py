@@ -30,6 +30,7 @@ from blueprints.api_common.schemas import (
     SOURCE_ID,
     Problem,
 )
+from blueprints.public.caching import require_revalidation
 from blueprints.public.openapi_webhooks import WEBHOOK_MODELS, build_webhooks
 from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
@@ -293,8 +294,7 @@ def openapi() -> Response:
     response = Response(
         dumps(get_document(current_app), option=OPT_INDENT_2), mimetype="application/json"
     )
-    response.headers["Cache-Control"] = "public, max-age=300"
-    return response
+    return require_revalidation(response)
 
 
 def get_document(app: Flask) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from blueprints.api_common.auth import public, requires
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS, ProblemText
 from blueprints.api_common.problems import PROBLEM_TYPES, ProblemType, problem_example
 from blueprints.console.common.responses import add_hsts
+from blueprints.public.caching import require_revalidation
 from restante.errors import NotFound
 
 blueprint = Blueprint("problems", __name__)
@@ -61,9 +62,7 @@ def prose(text: str) -> Markup:
 
 def page_response(html: str) -> Response:
     """Build a cacheable HTML response with the security headers."""
-    response = make_response(html)
-    response.headers["Cache-Control"] = "public, max-age=300"
-    return add_security_headers(response)
+    return add_security_headers(require_revalidation(make_response(html)))
 
 
 def add_security_headers(response: Response) -> Response:

@@ -47,7 +47,7 @@ def test_page_loads_only_cacheable_static_files(world: World) -> None:
         assert url.startswith("/static/"), url
         response = world.client.head(url)
         assert response.status_code == 200, url
-        assert response.cache_control.max_age, url
+        assert not response.cache_control.no_store, url
         assert "ETag" in response.headers, url
 
 

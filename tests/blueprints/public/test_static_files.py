@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import gzip
+import os
+from pathlib import Path
 
 import pytest
 
+from blueprints.public import static_files
 from blueprints.public.static_files import STATIC_ROOT
 from tests.support.world import World
 
@@ -26,6 +29,44 @@ def test_file_is_compressed_only_if_the_client_accepts_gzip(world: World, name: 
     assert "Accept-Encoding" in compressed.vary
     with client.get(url, headers=GZIP | {"If-None-Match": compressed.headers["ETag"]}) as cached:
         assert cached.status_code == 304
+
+
+@pytest.mark.parametrize("headers", [{}, GZIP])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/static/js/polling.js",
+        "/static/css/base.css",
+        "/static/img/icons.svg",
+        "/api/v1/openapi.json",
+        "/docs/how-to/deploy",
+        "/docs/images/console.png",
+        "/problems",
+    ],
+)
+def test_content_of_a_release_is_revalidated_before_each_use(
+    world: World, path: str, headers: dict[str, str]
+) -> None:
+    first = world.client.get(path, headers=headers)
+    assert (first.status_code, first.headers["Cache-Control"]) == (200, "no-cache")
+    again = world.client.get(path, headers=headers | {"If-None-Match": first.headers["ETag"]})
+    assert again.status_code == 304
+
+
+@pytest.mark.parametrize("headers", [{}, GZIP])
+def test_changed_file_with_the_same_size_and_time_is_sent_again(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, headers: dict[str, str]
+) -> None:
+    """A reproducible build gives the files of every release the same modification time."""
+    script = tmp_path / "page.js"
+    monkeypatch.setattr(static_files, "STATIC_ROOT", tmp_path)
+    for release in (1, 2):
+        script.write_text(f"const release = {release};")
+        os.utime(script, (0, 0))
+        static_files._load_file.cache_clear()  # An upgrade restarts the server.
+        response = world.client.get("/static/page.js", headers=headers)
+        assert response.status_code == 200
+        headers = headers | {"If-None-Match": response.headers["ETag"]}
 
 
 @pytest.mark.parametrize(
