@@ -1,7 +1,7 @@
 """Create rooms and manage their members.
 
 A room belongs to a project. It is visible to its members and to services with a tenant-wide scope.
-All other callers get NotFound.
+Other agents get NotFound. A service cannot be a member, so its error names the missing scope.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from sqlalchemy import Select, delete, func, insert, select, update
 from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts import caps
-from restante.errors import NotFound, ValidationFailed
+from restante.errors import InsufficientScope, NotFound, ValidationFailed
 from restante.ids import new_id
 from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
@@ -41,11 +41,12 @@ def create_room(
     """Create a room and return its id. A creator that is an agent also becomes a member.
 
     Raises:
-        InsufficientScope: The creator may not publish in the project.
+        InsufficientScope: The creator may not publish in the project, or lacks a service's scope.
         ValidationFailed: The project is invalid, or there are too many members.
         RecipientRefused: A member cannot receive events in the project.
         LimitReached: The tenant has reached its limit of rooms.
     """
+    _require_scope_of_service(creator, ScopeAction.PUBLISH)
     room_project = authorize_project(creator, _empty_publication(project, ()), "")
     agents = list(dict.fromkeys(members))
     if creator.kind is PrincipalKind.AGENT and creator.id not in agents:
@@ -73,7 +74,13 @@ def create_room(
 def get_room(
     session: Session, caller: Principal, room_id: bytes | None, action: ScopeAction
 ) -> Room:
-    """Return the room if the caller may read or publish in it, as given. Raise NotFound if not."""
+    """Return the room if the caller may read or publish in it, as given.
+
+    Raises:
+        InsufficientScope: The caller is a service that may not do so in any room.
+        NotFound: The room does not exist, or the caller has no access to it.
+    """
+    _require_scope_of_service(caller, action)
     room = get_or_raise(session, select_rooms(caller.tenant_id).where(Room.room_id == room_id))
     if room.project_id not in _accessible_projects(caller, action) or not (
         _has_tenant_scope(caller, action) or is_member(session, room.id, caller.id)
@@ -199,6 +206,11 @@ _TENANT_SCOPES = {
 
 def _has_tenant_scope(caller: Principal, action: ScopeAction) -> bool:
     return caller.has(_TENANT_SCOPES[action])
+
+
+def _require_scope_of_service(caller: Principal, action: ScopeAction) -> None:
+    if caller.kind is PrincipalKind.SERVICE and not _has_tenant_scope(caller, action):
+        raise InsufficientScope(_TENANT_SCOPES[action].value)
 
 
 def _accessible_projects(caller: Principal, action: ScopeAction) -> set[bytes]:

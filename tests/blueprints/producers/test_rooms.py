@@ -127,6 +127,23 @@ def test_members_can_be_added_and_removed(alice: Caller, bob: Caller, carol: Cal
     assert carol.get(path).status_code == 404
 
 
+def test_service_without_the_tenant_scope_gets_403_that_names_it(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    """A service cannot be a member, so the error reveals nothing about a room."""
+    shop = world.service("acme", "shop", verbs("main", "publish"))
+    responses = [shop.post("rooms", {"project": "main", "name": "release", "members": [bob.id]})]
+    for room_id in (make_room(alice, bob)["room_id"], unknown_id("room")):
+        responses += [
+            shop.post(f"rooms/{room_id}/posts", {"content": "x"}),
+            shop.call("PUT", f"rooms/{room_id}/members/{bob.id}"),
+            shop.call("DELETE", f"rooms/{room_id}/members/{bob.id}"),
+        ]
+    errors = {(response.status_code, response.json.get("required_scope")) for response in responses}
+    assert errors == {(403, "tenant:events:publish")}
+    assert len(bob.get("rooms").json["rooms"]) == 1
+
+
 def test_non_member_gets_404(world: World, alice: Caller, bob: Caller, carol: Caller) -> None:
     room = make_room(alice, bob)
     world.tenant("globex", "main")
