@@ -5,10 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 from sqlalchemy import or_, select
-from sqlalchemy.orm import Session, aliased
+from sqlalchemy.orm import Session, aliased, with_expression
 
 from restante.accounts.admin import AdminCaller
+from restante.audit.entries import Action
 from restante.models.accounts import Client, ClientStatus
+from restante.models.audit import AuditEntry
 from restante.models.auth import Audience, Credential, Login
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
@@ -37,8 +39,15 @@ def list_ending_logins(
         newer.host.is_not_distinct_from(Login.host),
         newer.created_at > Login.refreshed_at,
     )
+    restore = select(AuditEntry.number).where(
+        AuditEntry.chain_id == Login.tenant_id,
+        AuditEntry.at == Login.lost_at,
+        AuditEntry.action == Action.DATABASE_RESTORED.value,
+    )
     query = (
         select(Login)
+        .options(with_expression(Login.ended_by_restore, restore.exists()))
+        .execution_options(populate_existing=True)
         .join(Login.credential)
         .join(Login.agent)
         .where(

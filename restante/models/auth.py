@@ -17,7 +17,7 @@ from sqlalchemy import (
     inspect,
     select,
 )
-from sqlalchemy.orm import Mapped, column_property, mapped_column, relationship
+from sqlalchemy.orm import Mapped, column_property, mapped_column, query_expression, relationship
 
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client
@@ -199,6 +199,8 @@ class Login(Resource):
         .scalar_subquery(),
         expire_on_flush=False,
     )
+    ended_by_restore: Mapped[bool | None] = query_expression()
+    """Whether a restore of the database ended the login. Only `list_ending_logins` loads it."""
     agent: Mapped[Client] = relationship(
         primaryjoin="foreign(Login.principal_id) == Client.principal_id",
         lazy="raise",

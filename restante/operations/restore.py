@@ -10,6 +10,7 @@ Everything that happened after the backup is lost, but clients remember it. So:
 - Device logins and sessions end, and unused links and codes are invalidated, because they may have
   been used, rotated or revoked since the backup. Nonces need no cleanup, because requests signed
   before the restore are rejected.
+- Every tenant's audit log gets an entry, because its members' changes are lost too.
 
 A counter therefore says nothing about rows. Count events and posts with `storage.numbering`, and use
 `first_claimed_at` to tell whether an event was ever claimed.
@@ -19,13 +20,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Table, Update, delete, insert, select, update
+from sqlalchemy import Table, Update, case, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext
 from restante.ids import new_id
 from restante.inbox.events import indexes
 from restante.lifecycle import State
+from restante.models.accounts import Tenant
+from restante.models.audit import AuditEntry
 from restante.models.auth import (
     DEVICE,
     AuthorizationCode,
@@ -43,6 +48,27 @@ from restante.storage.loading import change_rows
 from restante.storage.numbering import SKIP_SIZE, Numbering, load_numbering
 
 BATCH_SIZE = 50
+
+
+def record_restore(session: Session, after: bytes, audit: AuditContext) -> bytes | None:
+    """Audit the restore for the next batch of tenants, and return the last id or None."""
+    batch = select(Tenant.tenant_id).where(Tenant.tenant_id > after).order_by(Tenant.tenant_id)
+    tenant_ids = session.scalars(batch.limit(BATCH_SIZE)).all()
+    reason = _describe_loss(session)
+    for tenant_id in tenant_ids:
+        record(session, tenant_id, audit, Action.DATABASE_RESTORED, reason=reason)
+    return tenant_ids[-1] if tenant_ids else None
+
+
+def _describe_loss(session: Session) -> str | None:
+    """Estimate the backup's time from its last heartbeat or audit entry. It is at least that new."""
+    entries = select(AuditEntry.at).where(AuditEntry.action != Action.DATABASE_RESTORED.value)
+    last_entry = session.scalar(entries.order_by(AuditEntry.entry_id.desc()).limit(1))
+    last_heartbeat = session.scalar(select(func.max(Node.seen_at)))
+    last_seen = max(filter(None, (last_entry, last_heartbeat)), default=None)
+    if last_seen is None:
+        return None
+    return f"Changes after {last_seen:%Y-%m-%d %H:%M} UTC may be lost, including revocations."
 
 
 def restore_inboxes(
@@ -120,6 +146,17 @@ def _update_inbox_rows(table: Table, recipient_id: bytes) -> Update:
     return update(table).where(table.c.recipient_id == recipient_id)
 
 
+_LAST_RESTORE_TIME = (
+    select(AuditEntry.at)
+    .where(
+        AuditEntry.chain_id == Login.tenant_id, AuditEntry.action == Action.DATABASE_RESTORED.value
+    )
+    .order_by(AuditEntry.number.desc())
+    .limit(1)
+    .scalar_subquery()
+)
+
+
 @dataclass(frozen=True, slots=True)
 class EndedLogins:
     """The numbers of device logins and member sessions that were ended."""
@@ -131,13 +168,18 @@ class EndedLogins:
 def end_logins(session: Session) -> EndedLogins:
     """End all device logins and member sessions. Client secrets and registered keys stay valid.
 
+    A login's `lost_at` becomes the time of the entry from `record_restore`, which marks the restore
+    as its reason. A login that had already ended keeps its own time.
+
     Repeating this is safe. It also ends those that have started since.
     """
     now = database_now(session)
     ended = mark_revoked(session, Credential.kind == DEVICE, now)
     just_ended = select(Credential.credential_id).filter_by(revoked_at=now)
-    lost = update(Login).where(Login.family_id.in_(just_ended))
-    session.execute(lost.values(lost_at=now))
+    lost = update(Login).where(Login.family_id.in_(just_ended), Login.lost_at.is_(None))
+    restored_at = func.coalesce(_LAST_RESTORE_TIME, now)
+    lost_at = case((Login.expires_at <= now, Login.expires_at), else_=restored_at)
+    session.execute(lost.values(lost_at=lost_at))
     for table in (RefreshToken.__table__, SignInLink.__table__):
         session.execute(update(table).where(table.c.used_at.is_(None)).values(used_at=now))
     sessions = change_rows(session, delete(MemberSession))

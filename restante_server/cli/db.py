@@ -94,8 +94,9 @@ def db_backup(file: Path) -> None:
 def db_restore(file: Path, *, yes: bool) -> None:
     """Replace a SQLite database with the backup FILE.
 
-    Stop the server first. The command checks the file and the secret key before it changes
-    anything, keeps the database that it replaces, and includes `restante db restored`.
+    Stop the server and every outbox relay first. The command checks the file and the secret key
+    before it changes anything, keeps the database that it replaces, and includes `restante db
+    restored`.
     """
     settings = _load_sqlite_settings()
     database_file = settings.database_file.resolve()
@@ -128,9 +129,9 @@ def db_restore(file: Path, *, yes: bool) -> None:
 def db_restored() -> None:
     """Recover after a manual restore or a lossy failover.
 
-    Run this command once. It changes the epoch (the ID of the history) of every inbox, so that
-    agents reload their state. It also signs out all devices and members. On SQLite, stop the
-    server first. Other servers answer 503 until the command has finished.
+    Stop every outbox relay, and run this command once. It changes the epoch (the ID of the history)
+    of every inbox, so that agents reload their state. It also signs out all devices and members. On
+    SQLite, stop the server first. Other servers answer 503 until the command has finished.
     """
     settings = load_settings(BackupSettings)
     if settings.embedded:
@@ -304,8 +305,11 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
     with open_database(settings) as database, Progress("Recovering", unit="inboxes") as progress:
         restore_log = RestoreLog(settings.instance, database.run(epochs.current).id)
         database.run(epochs.mark_commits_lost)
+        audit = command_audit_context()
         last: bytes | None = b""
-        inboxes = 0
+        while last is not None:
+            last = database.run(partial(restore.record_restore, after=last, audit=audit))
+        last, inboxes = b"", 0
         while last is not None:
             last, count = database.run(
                 partial(restore.restore_inboxes, after=last, skip_count=restore_log.skip_count)
@@ -321,7 +325,7 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         database.run(restore.delete_stream_records)
         new_epoch = database.run(epochs.begin)
         restore_log.record(new_epoch.id)
-        database.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_RESTORED))
+        database.run(lambda s: record(s, None, audit, Action.DATABASE_RESTORED))
     result = {"epoch_id": new_epoch.id, "inboxes": inboxes}
     result |= serialize_fields(ended, "logins", "sessions")
     return result, (
@@ -329,8 +333,8 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         f"Device logins revoked: {ended.logins}. Those devices must sign in again.\n"
         f"Console sessions closed: {ended.sessions}. Create new sign-in links for members who "
         "need them.\nIf you revoked or disabled anything in the time that was lost, revoke or "
-        "disable it again now.\nSenders with an outbox can send the lost events again with "
-        "`restante-agent outbox resend`."
+        "disable it again now.\nKeep every outbox relay stopped until `restante-agent outbox "
+        "resend` has queued the lost events again."
     )
 
 

@@ -33,6 +33,7 @@ from restante.errors import NotFound, Overloaded
 from restante.inbox.state.timers import oldest_due
 from restante.members.oidc_client import OidcProvider, ProviderFailed
 from restante.models.auth import KeyPurpose
+from restante.models.database import DatabaseEpoch
 from restante.models.inbox import Inbox
 from restante.operations import epochs
 from restante.operations.instance_dir import InstanceError, require_writable
@@ -373,14 +374,19 @@ def check_source_secrets(settings: Settings, database: Database) -> Iterator[Fin
 
 def check_database_load(settings: Settings, database: Database) -> Iterator[Finding]:
     """Check that timers are being run, and check the database's capacity and privileges."""
-    due_at, now = database.run(lambda session: (oldest_due(session), database_now(session)))
-    yield from check_timer_lag(settings, due_at, now)
+    yield from check_timer_lag(settings, *database.run(_load_due_time_and_now))
     if database.engine.dialect.name == "sqlite":
         yield from check_sqlite_size(*database.run(_count_agents_and_pending))
         return
     limit, grants = database.run(_load_limit_and_grants)
     yield from check_max_connections(settings, limit)
     yield from check_database_grants(grants)
+
+
+def _load_due_time_and_now(session: Session) -> tuple[datetime | None, datetime]:
+    """Count a backup's overdue timers as due since the restore, because nothing could run them."""
+    due_at, started_at = oldest_due(session), session.scalar(select(DatabaseEpoch.started_at))
+    return due_at and max(due_at, started_at or due_at), database_now(session)
 
 
 def _count_agents_and_pending(session: Session) -> tuple[int, float]:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from sqlalchemy import update
 
 from restante.accounts.credentials import mark_revoked
+from restante.audit.entries import IN_PROCESS
+from restante.auth.oauth.refresh_tokens import set_lost_at
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client
 from restante.models.auth import Audience, Credential
 from restante.models.members import Role
-from restante.operations.restore import end_logins
+from restante.operations.restore import end_logins, record_restore
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.logins import add_login
@@ -19,6 +23,13 @@ from tests.support.world import Caller, World, verbs
 
 ALERT = "A login of alice ends within 7 days"
 ENDED = "A login of alice has ended"
+RESTORED = "It ended because the database was restored."
+THEFT = "someone may have used a copy"
+
+
+def restore(world: World) -> None:
+    world.state.database.run(partial(record_restore, after=b"", audit=IN_PROCESS))
+    world.state.database.run(end_logins)
 
 
 @pytest.mark.parametrize(("audience", "idle_days"), [(Audience.API, 60), (Audience.MCP, 6)])
@@ -78,7 +89,7 @@ def test_ended_login_is_listed_until_it_is_replaced_or_dismissed(
     add_login(world, alice, age_days, 2)
     login_id = encode_id(Prefix.KEY, add_login(world, alice, age_days, 2, host="desktop"))
     if is_restored:
-        world.state.database.run(end_logins)
+        restore(world)
     assert list_alerts(world) == [ENDED, ENDED]
     add_login(world, alice, 0, 0)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
@@ -87,6 +98,35 @@ def test_ended_login_is_listed_until_it_is_replaced_or_dismissed(
     assert "Run restante-agent login on desktop." in browser.page.text
     browser.submit(f"/inboxes/{alice.id}/credentials/{login_id}/revoke", dismiss="1")
     assert (browser.heading, alert_titles(browser)) == ("Overview", [])
+
+
+@pytest.mark.usefixtures("database")
+def test_restore_is_the_reason_for_the_logins_that_it_ends(world: World, alice: Caller) -> None:
+    add_login(world, alice, 5, 2)
+    for _ in range(2):  # A later restore does not change the reason.
+        restore(world)
+        world.pass_time(60)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    for path in ("/overview", f"/inboxes/{alice.id}"):
+        browser.get(path)
+        assert RESTORED in browser.page.text
+        assert THEFT not in browser.page.text
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("is_stolen", [False, True])
+def test_login_that_ended_before_a_restore_keeps_its_reason(
+    world: World, alice: Caller, *, is_stolen: bool
+) -> None:
+    login_id = add_login(world, alice, 5 if is_stolen else 91, 2)
+    if is_stolen:
+        world.state.database.run(lambda s: set_lost_at(s, login_id, database_now(s)))
+    world.pass_time(60)
+    restore(world)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get("/overview")
+    assert alert_titles(browser) == [ENDED]
+    assert (RESTORED in browser.page.text, THEFT in browser.page.text) == (False, is_stolen)
 
 
 def test_expired_login_cannot_be_extended(world: World, alice: Caller) -> None:

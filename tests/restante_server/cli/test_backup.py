@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
+from collections import Counter
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner, Result
@@ -17,6 +20,7 @@ from tests.support.serving import SECRET_KEY
 
 DATABASE, KEY = Path("instance/restante.db"), Path("instance/secret.key")
 BACKUP = Path("backup.db")
+LONG_AGO = datetime.fromisoformat("2020-01-01 00:00:00.000001")
 RESTORE = f"db restore {BACKUP} --yes"
 
 
@@ -87,6 +91,31 @@ def test_restore_asks_and_keeps_the_database_that_it_replaces() -> None:
     assert kept.name in output
     assert (list_tenants(DATABASE), list_tenants(kept)) == ({"acme"}, {"acme", "later"})
     assert [file.stat().st_mode & 0o077 for file in (DATABASE, BACKUP, kept)] == [0, 0, 0]
+
+
+def test_restore_is_in_every_audit_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("restante.operations.restore.BATCH_SIZE", 1)
+    with closing(sqlite3.connect(DATABASE)) as connection:
+        ((last_change,),) = connection.execute("SELECT MAX(at) FROM restante_audit_entry")
+    assert run("db restored").exit_code == 0
+    query = """
+        SELECT name, reason FROM restante_audit_entry
+        LEFT JOIN restante_tenant ON tenant_id = chain_id WHERE action = 'database.restored'
+    """
+    with closing(sqlite3.connect(DATABASE)) as connection:
+        entries = connection.execute(query).fetchall()
+    assert Counter(name for name, _ in entries) == {None: 1, "acme": 1, "later": 1}
+    assert all(f"after {last_change[:16]} UTC" in reason for name, reason in entries if name)
+    assert run("audit verify").exit_code == 0
+
+
+def test_doctor_does_not_blame_maintenance_for_the_time_before_a_restore() -> None:
+    with closing(sqlite3.connect(DATABASE)) as connection, connection:
+        connection.execute("UPDATE restante_database_epoch SET started_at = ?", (LONG_AGO,))
+    with patch("restante_server.cli.doctor.oldest_due", return_value=LONG_AGO):
+        assert "maintenance" in run("doctor").output
+        assert run("db restored").exit_code == 0
+        assert "maintenance" not in run("doctor").output
 
 
 def test_restore_replaces_a_damaged_database() -> None:

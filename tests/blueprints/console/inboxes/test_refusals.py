@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
 from restante.accounts.enrollment import add_client_secret
+from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.ids import Prefix, parse_id
@@ -24,6 +25,7 @@ from restante.member_notifications.items import list_alert_items
 from restante.models.auth import CLIENT_SECRET, DEVICE, PUBLIC_JWK, Credential
 from restante.models.inbox import RefusalCause
 from restante.notifications.presence import Refusal, write_claims, write_refusals
+from restante.operations.restore import end_logins, record_restore
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
 from restante_server.jobs import passes
@@ -218,6 +220,17 @@ def test_old_token_names_its_revoked_credential(
     revoke_credentials(world, bob)
     assert bob.post("A/inbox/claim").status_code == 401
     assert text in read_notice(admin, bob)
+
+
+def test_refusal_of_a_login_names_the_restore_that_ended_it(world: World, bob: Caller) -> None:
+    own_credentials = update(Credential).filter_by(principal_id=parse_id(Prefix.AGENT, bob.id))
+    world.state.database.run(lambda s: s.execute(own_credentials.values(kind=DEVICE)))
+    add_login(world, bob, 5, 0)
+    world.state.database.run(partial(record_restore, after=b"", audit=IN_PROCESS))
+    world.state.database.run(end_logins)
+    assert bob.post("A/inbox/claim").status_code == 401
+    notice = read_notice(signed_in(world, email="new@example.com"), bob)
+    assert "its login has ended. It ended because the database was restored." in notice
 
 
 def test_claim_with_a_token_that_was_refused_before_raises_the_notice(
