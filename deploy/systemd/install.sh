@@ -2,6 +2,7 @@
 # Install or upgrade Restante as a systemd service. See docs/how-to/deploy-on-mariadb.md.
 # Without a settings file, this also creates one, and a database in this host's MariaDB.
 # With --restore DUMP, it loads a backup into that database before it starts the server.
+# Stop every outbox relay first. See docs/how-to/upgrade-and-back-up.md.
 set -eu
 
 settings=/etc/restante/restante.env
@@ -26,7 +27,7 @@ uses_own_database() {
 
 check_dump() {
     [ -e "$settings" ] ||
-        fail "Put the saved settings file back as $settings first. A restore needs its secret key."
+        fail "Put the saved settings folder back first. A restore needs the secret key in $settings."
     uses_own_database ||
         fail "$settings names another database than this script creates. Follow docs/how-to/upgrade-and-back-up.md."
     { grep -q '^CREATE TABLE .restante_tenant. ' "$1" && tail -n 1 "$1" | grep -q '^-- Dump completed'; } ||

@@ -25,8 +25,10 @@ IMAGE_FOLDERS = {"RESTANTE_INSTANCE": "/var/lib/restante", "XDG_RUNTIME_DIR": "/
 
 
 def find_guide_command(verb: str) -> str:
-    """Return the guide's first `kubectl` command with this verb."""
-    text = "\n".join(find_blocks("Run on Kubernetes", "sh", page="customize-a-deployment"))
+    """Return the guides' first `kubectl` command with this verb."""
+    deploy = find_blocks("Run on Kubernetes", "sh", page="customize-a-deployment")
+    restore = find_blocks("Restore MySQL or MariaDB", "sh", page="upgrade-and-back-up")
+    text = "\n".join([*deploy, *restore])
     lines = text.replace("\\\n", "").splitlines()
     return next(line for line in lines if line.startswith(f"kubectl {verb} "))
 

@@ -51,6 +51,11 @@ update-ca-certificates
 INSTALL_SDK = "/opt/restante/bin/pip install ./sdk/python"
 PUBLISH = "(. ~/shop.env && /opt/restante/bin/restante-agent publish --to worker --type order {})"
 RECEIVE = "(. ~/worker.env && /opt/restante/bin/restante-agent listen --print --until-empty)"
+ADD_PRIVATE_CA = """
+install -m 644 /usr/local/share/ca-certificates/root.crt /etc/restante/ca.pem
+echo RESTANTE_EGRESS_CA_FILE=/etc/restante/ca.pem >> /etc/restante/restante.env
+systemctl restart restante
+"""
 EMPTY_DATABASE = """
 systemctl stop restante
 mariadb -e 'DROP DATABASE restante; CREATE DATABASE restante'
@@ -59,7 +64,7 @@ BACKUP=$(ls /var/backups/restante/*.sql)
 
 
 def read_commands(heading: str, page: str = "deploy-on-mariadb") -> str:
-    (commands,) = find_blocks(heading, "sh", page=page)
+    commands = find_blocks(heading, "sh", page=page)[0]
     return commands.replace("PUBLIC_HOST=restante.example.com", f"PUBLIC_HOST={HOST}")
 
 
@@ -140,17 +145,19 @@ def test_guide_leads_to_a_server_that_survives_an_upgrade_a_reboot_and_its_loss(
         assert not server.run("find ~/*.env /etc/restante/* /var/backups/restante -perm /077")
 
         assert "another host name" in server.run("deploy/systemd/install.sh other", status=1)
-        server.run("deploy/systemd/install.sh", WAIT_FOR_SERVER)
+        server.run(ADD_PRIVATE_CA, "deploy/systemd/install.sh", WAIT_FOR_SERVER)
         server.run(EMPTY_DATABASE, read_commands("Restore MySQL or MariaDB", "upgrade-and-back-up"))
 
     (dump,) = (root / "var/backups/restante").glob("*.sql")
     shutil.copy(dump, new_root / "root/restante.sql")
-    for name in ("etc/restante/restante.env", "root/worker.env"):
-        shutil.copy(root / name, new_root / "root")
+    shutil.copy(root / "root/worker.env", new_root / "root")
+    shutil.copytree(root / "etc/restante", new_root / "root/restante-settings")
     with boot(new_root, tmp_path / "new-server.log") as server:
         restore = "deploy/systemd/install.sh --restore"
-        assert "settings file" in server.run(f"{restore} ~/restante.sql", status=1)
-        server.run(read_commands("Recover on a new server"), WAIT_FOR_SERVER, TRUST_CADDY)
+        assert "settings folder" in server.run(f"{restore} ~/restante.sql", status=1)
+        report = server.run(read_commands("Restore with the install script", "upgrade-and-back-up"))
+        assert "WARNING  maintenance" not in report
+        server.run(WAIT_FOR_SERVER, TRUST_CADDY)
         assert "order from shop" in server.run(INSTALL_SDK, RECEIVE)
         cut_off = "head -c -100 ~/restante.sql > ~/cut.sql"
         assert "not a complete dump" in server.run(cut_off, f"{restore} ~/cut.sql", status=1)

@@ -149,7 +149,8 @@ def check_compose(program: Sequence[str], folder: Path) -> None:
     assert "rstl_" not in shell("docker compose logs")
     create_agent(shell("docker compose ps -q restante"))
     run_agent("publish", "--to=packer", "--type=order", '{"order": 1042}')
-    back_up, restore = find_blocks("Manage the server", "sh")
+    (back_up,) = find_blocks("Manage the server", "sh")
+    (restore,) = find_blocks("Restore with Docker Compose", "sh", page="upgrade-and-back-up")
     (move,) = find_blocks("Move to MySQL", "sh", page="customize-a-deployment")
     for commands in (back_up, "docker compose down --volumes", restore, move):
         shell(commands)

@@ -345,8 +345,9 @@ def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
 def resend(*, database_url: str, as_json: bool, days: float) -> None:
     """Queue sent rows again, after Restante was restored from a backup.
 
-    A relay with the same client ID then publishes the events that were lost. The others are not
-    duplicated, because each row keeps its idempotency key.
+    Keep every relay stopped from before the restore until this command has finished, or new events
+    overtake the lost ones. A relay with the same client ID then publishes the events that were
+    lost. The others are not duplicated, because each row keeps its idempotency key.
     """
     with _open_database(database_url) as database:
         from restante_agent.outbox.queues import Queues
