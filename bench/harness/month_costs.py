@@ -75,9 +75,9 @@ class Installation:
     def run(self, *words: str) -> None:
         """Run a `restante` command. Raises RuntimeError if it fails."""
         env = environment(self.url, self.settings)
-        done = subprocess.run(
+        done = subprocess.run(  # noqa: S603 - fixed arguments
             [RESTANTE, *words], env=env, capture_output=True, text=True, check=False
-        )  # noqa: S603 - fixed arguments
+        )
         if done.returncode:
             raise RuntimeError(f"restante {' '.join(words)} failed:\n{done.stdout}{done.stderr}")
 

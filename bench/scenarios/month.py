@@ -21,6 +21,8 @@ from tests.support.serving import RestanteCommand
 from tests.support.world import open_world
 
 PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES = 1_000, 20_000
+BUFFER_POOL_BYTES = 128 * 2**20
+"""MariaDB's default, which the deployment guide does not change."""
 MAX_GROWTH = 2.0
 """How much more a request, page or job may cost with ten times the history."""
 NOISE_SECONDS = 0.005
@@ -32,6 +34,9 @@ MAX_FILE_RATIO = 1.3
 
 def run(context: Context) -> Outcome:
     sizes = context.size((50_000, 500_000), short=(2_000, 20_000))
+    for backend in context.backends:
+        if backend.kind != "sqlite":
+            backend.execute(f"SET GLOBAL innodb_buffer_pool_size = {BUFFER_POOL_BYTES}")
     small, large = (_measure_size(context, events) for events in sizes)
     with tempfile.TemporaryDirectory(dir=context.folder) as folder:
         _write_history(Path(folder), sizes[0], LARGE_PAYLOAD_BYTES)
