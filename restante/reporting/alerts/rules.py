@@ -100,10 +100,13 @@ def check_logins(tenant: TenantState) -> list[Alert]:
     def describe(label: str, login: Login) -> Problem:
         return Problem(label, login.id.hex(), login.agent_id)
 
+    def describe_ended(login: Login) -> Problem:
+        reason = " by a restore of the database" if login.ended_by_restore else ""
+        return describe(f"Login ended{reason} (log in again on the device)", login)
+
     logins = list_ending_logins(tenant.session, tenant.admin, limit=MAX_ITEMS)
     ended = [login for login in logins if login.has_ended(tenant.now)]
     ending = sorted((login for login in logins if login not in ended), key=lambda x: x.expires_at)
-    describe_ended = partial(describe, "Login ended (log in again on the device)")
     describe_ending = partial(describe, "Login ends soon (extend it in the console)")
     return [
         *_one_row_each("ended_login", Severity.ERROR, ended, describe_ended),

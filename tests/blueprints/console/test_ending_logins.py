@@ -11,12 +11,13 @@ from restante.accounts.credentials import mark_revoked
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.refresh_tokens import set_lost_at
 from restante.ids import Prefix, encode_id
+from restante.member_notifications.items import list_alert_items
 from restante.models.accounts import Client
 from restante.models.auth import Audience, Credential
 from restante.models.members import Role
 from restante.operations.restore import end_logins, record_restore
 from restante.storage.clock import database_now
-from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.logins import add_login
 from tests.blueprints.console.support.pages import alert_titles, list_alerts
 from tests.support.world import Caller, World, verbs
@@ -111,6 +112,9 @@ def test_restore_is_the_reason_for_the_logins_that_it_ends(world: World, alice: 
         browser.get(path)
         assert RESTORED in browser.page.text
         assert THEFT not in browser.page.text
+    member = make_member(world, role=Role.TENANT_ADMIN, email="notified@example.com")
+    (item,) = world.state.database.run(partial(list_alert_items, member=member))
+    assert item.label.startswith("Login ended by a restore of the database")
 
 
 @pytest.mark.usefixtures("database")
