@@ -15,16 +15,15 @@ from sqlalchemy.orm import Session
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.responses import MAX_URL_LENGTH, safe_next_url
+from blueprints.console.common.search_steps import is_search_step, search_paging
 from restante.ids import Prefix
-from restante.inbox.reading.event_filter import EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, search_errors
-from restante.reporting.events.event_conditions import EventKey
 from restante.reporting.events.event_labels import load_labels
-from restante.reporting.search.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.search.id_search import Location, complete_event_id, locate
 from restante.reporting.search.name_search import search_by_name
 from restante.reporting.search.search_terms import EventValues, load_event_values
+from restante.storage.search_steps import Progress
 from restante_server.extensions import app_state, htmx
 
 blueprint = Blueprint("search", __name__)
@@ -98,8 +97,11 @@ def index(session: Session) -> ResponseReturnValue:
     query = _read_query()
     if found := _find_id(session, request.args.get("q", "")[:MAX_URL_LENGTH]):
         return redirect(found[1].url, 303)
-    token = request.args.get("page")
-    groups, scanned_to = _search_groups(session, query, MAX_RESULTS + 1, token)
+    limit = MAX_RESULTS + 1
+    values = _load_values(session, query, **search_paging(limit))
+    if is_search_step() and values.progress.searched_to and not values.has_new_values:
+        return render_template("console/_search_progress.html", q=query, search=values.progress)
+    groups = _search_groups(session, query, limit, values)
     texts = {result.text for results in groups.values() for result in results}
     if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
         return redirect(groups["Agents"][0].url, 303)
@@ -112,9 +114,8 @@ def index(session: Session) -> ResponseReturnValue:
         groups=groups,
         labels=load_labels(session, current_user.admin, event_ids),
         limit=MAX_RESULTS,
-        scanned=SCAN_LIMIT,
-        scanned_to=scanned_to and scanned_to.available_at,
-        next_page_token=encode_position(session, current_user.admin, EventFilter(), scanned_to),
+        search=values.progress,
+        page_token=values.next_token,
     )
 
 
@@ -125,8 +126,11 @@ def suggestions(session: Session) -> ResponseReturnValue:
     query = _read_query()
     if not htmx:
         return redirect(with_query(url_for("console.search.index"), {"q": query}), 303)
-    found = _find_id(session, query)
-    groups = {found[0]: [found[1]]} if found else _search_groups(session, query, MAX_SUGGESTIONS)[0]
+    if found := _find_id(session, query):
+        groups = {found[0]: [found[1]]}
+    else:
+        values = _load_values(session, query, limit=MAX_SUGGESTIONS)
+        groups = _search_groups(session, query, MAX_SUGGESTIONS, values)
     return render_template("console/_search_suggestions.html", q=query, groups=groups)
 
 
@@ -156,16 +160,18 @@ def _find_id(session: Session, text: str) -> tuple[str, Result] | None:
     return None
 
 
-def _search_groups(
-    session: Session, query: str, limit: int, token: str | None = None
-) -> tuple[dict[str, list[Result]], EventKey | None]:
-    """Return up to `limit` results of each kind by its title, and where the search of events ended."""
+def _load_values(session: Session, query: str, **paging: Any) -> EventValues:
     if not query:
-        return {}, None
-    after = decode_position(session, current_user.admin, EventFilter(), token)
-    values = load_event_values(session, current_user.admin, query, limit=limit, after=after)
-    groups = _iter_groups(session, query, limit, values)
-    return {title: results for title, results in groups if results}, values.scanned_to
+        return EventValues({}, {}, [], None, Progress(), has_new_values=False)
+    return load_event_values(session, current_user.admin, query, **paging)
+
+
+def _search_groups(
+    session: Session, query: str, limit: int, values: EventValues
+) -> dict[str, list[Result]]:
+    """Return up to `limit` results of each kind by its title."""
+    groups = _iter_groups(session, query, limit, values) if query else ()
+    return {title: results for title, results in groups if results}
 
 
 def _iter_groups(
@@ -189,7 +195,7 @@ def _iter_groups(
         path, found = url_for(endpoint), values.by_field[field]
         yield title, [Result(with_query(path, {field: value}), value) for value in found]
     if current_user.can(Permission.QUARANTINE_READ):
-        errors = search_errors(session, admin, query, limit=limit)
+        errors = search_errors(session, admin, query, limit=limit, event_ids=values.failed_ids)
         yield "Errors", [_build_error_result(error) for error in errors]
 
 

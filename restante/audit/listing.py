@@ -1,16 +1,18 @@
 """Read the audit log, as pages of entries or as one entry with its position in the chain.
 
 Timestamps ascend with entry numbers, so a time filter is first converted to a number. Every filter
-then uses an index that ends in the number, and all pages cost the same.
+then uses an index that ends in the number, and all pages cost the same. No index covers two
+filters, so the console searches for them in steps.
 """
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import Any, NamedTuple
 
-from sqlalchemy import and_, false, select
+from sqlalchemy import ColumnElement, and_, false, select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
@@ -18,6 +20,7 @@ from restante.ids import Prefix, decode_id, encode_id
 from restante.models.audit import AuditEntry
 from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
+from restante.storage.search_steps import Position, Resume, Scan, SearchPage, search_page
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +35,14 @@ class ChainedEntry:
     intact: bool
     before: str | None
     after: str | None
+
+
+class _Filter(NamedTuple):
+    action: str | None = None
+    actor: str | None = None
+    target: str | None = None
+    since: datetime | None = None
+    until: datetime | None = None
 
 
 def list_entries(
@@ -54,28 +65,70 @@ def list_entries(
     Raises:
         PageTokenInvalid: The token was not issued for this tenant and these filters.
     """
-    chain_id = tenant_id or PLATFORM_CHAIN_ID
-    times = tuple("" if at is None else at.isoformat() for at in (since, until))
-    list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    query = select(AuditEntry).where(AuditEntry.chain_id == chain_id)
-    if actor is not None:
-        query = query.where(AuditEntry.actor_id == actor)
-    if target is not None:
-        query = query.where(AuditEntry.target == target)
-    if action is not None:
-        # Hashes cover the words of an entry, so older entries still call a member an operator.
-        spellings = {str(action), re.sub(r"^member\.", "operator.", action)}
-        query = query.where(AuditEntry.action.in_(sorted(spellings)))
-    if since is not None:
-        first = find_first_number_since(session, chain_id, since)
-        query = query.where(false() if first is None else AuditEntry.number >= first)
-    if until is not None:
-        end = find_first_number_since(session, chain_id, until)
-        query = query if end is None else query.where(AuditEntry.number < end)
+    filters = _Filter(action=action, actor=actor, target=target, since=since, until=until)
+    scan = _build_scan(session, tenant_id, filters)
+    query = scan.rows.with_only_columns(AuditEntry).where(*scan.conditions)
+    by = AuditEntry.number
     page = fetch_page(
-        session, query, list_key, by=AuditEntry.number, limit=limit, token=token, descending=True
+        session, query, scan.list_key, by=by, limit=limit, token=token, descending=True
     )
     return page.map(lambda row: row[0])
+
+
+def search_entries(
+    session: Session,
+    tenant_id: bytes,
+    *,
+    limit: int,
+    token: str | None = None,
+    resume: Resume | None = None,
+    **filters: Any,
+) -> SearchPage[AuditEntry]:
+    """Take one step of a search, and return the page's entries so far.
+
+    The filters are those of `list_entries`, and the other arguments those of `search_page`.
+    """
+
+    def load_entries(matches: list[Position]) -> list[AuditEntry]:
+        query = select(AuditEntry).where(AuditEntry.entry_id.in_([match.id for match in matches]))
+        return list(session.scalars(query.order_by(AuditEntry.number.desc())))
+
+    scan = _build_scan(session, tenant_id, _Filter(**filters))
+    scan = replace(scan, list_key=(*scan.list_key, "search"))  # Its tokens have another format.
+    return search_page(session, scan, limit=limit, token=token, resume=resume).load(load_entries)
+
+
+def _build_scan(session: Session, tenant_id: bytes | None, filters: _Filter) -> Scan:
+    """Return a scan of the index of the most selective filter. The others are its conditions."""
+    chain_id = tenant_id or PLATFORM_CHAIN_ID
+    conditions: dict[str, ColumnElement[bool]] = {}
+    if filters.target is not None:
+        conditions["target"] = AuditEntry.target == filters.target
+    if filters.actor is not None:
+        conditions["actor_id"] = AuditEntry.actor_id == filters.actor
+    if filters.action is not None:
+        # Hashes cover the words of an entry, so older entries still call a member an operator.
+        spellings = {str(filters.action), re.sub(r"^member\.", "operator.", filters.action)}
+        conditions["action"] = AuditEntry.action.in_(sorted(spellings))
+    positions = select(AuditEntry.at, AuditEntry.entry_id, AuditEntry.number)
+    rows = positions.where(AuditEntry.chain_id == chain_id)
+    if column := next(iter(conditions), None):
+        hint = f"FORCE INDEX (ix_restante_audit_entry_chain_id_{column}_number)"
+        rows = rows.where(conditions.pop(column)).with_hint(AuditEntry, hint, "mysql")
+    if filters.since is not None:
+        first = find_first_number_since(session, chain_id, filters.since)
+        rows = rows.where(false() if first is None else AuditEntry.number >= first)
+    if filters.until is not None:
+        end = find_first_number_since(session, chain_id, filters.until)
+        rows = rows if end is None else rows.where(AuditEntry.number < end)
+    return Scan(
+        list_key=("audit", chain_id.hex(), *(str(value or "") for value in filters)),
+        rows=rows,
+        rows_by_id=positions,
+        # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
+        conditions=[condition.is_(True) for condition in conditions.values()],
+        order=("extra",),
+    )
 
 
 def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> ChainedEntry:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from sqlalchemy import select
@@ -30,12 +31,13 @@ class ErrorMatch(NamedTuple):
 
 
 def search_errors(
-    session: Session, admin: AdminCaller, text: str, *, limit: int
+    session: Session, admin: AdminCaller, text: str, *, limit: int, event_ids: Sequence[bytes]
 ) -> list[ErrorMatch]:
     """Return up to `limit` causes whose code or message contains `text`, ignoring case.
 
     It searches the latest error of every cause in the quarantine. Messages of one cause differ in
-    their numbers and names, so it also searches some single failures.
+    their numbers and names, so it also searches some single failures: the latest ones, and those of
+    `event_ids`, which a search of the tenant's events has found.
 
     Raises:
         PermissionDenied: The administrator may not read the quarantine.
@@ -53,20 +55,22 @@ def search_errors(
     }
     failure = EventFailure
     at = failure.quarantined_at
-    for is_quarantined, condition in ((True, at.is_not(None)), (False, at.is_(None))):
-        latest = (
-            select(failure.failure_signature, failure.code, failure.message, failure.event_id)
-            .with_hint(EventFailure, choose_index_hint(EventFilter()), "mysql")
-            .where(failure.tenant_id == admin.tenant_id, condition)
-            .order_by(at.desc())
-            .limit(SCAN_LIMIT)
-            .subquery()
-        )
-        matches = contains_text(latest.c.code, text) | contains_text(latest.c.message, text)
-        rows = session.execute(select(latest).where(matches).limit(10 * limit))
-        for signature, code, message, event_id in rows:
+    columns = (failure.failure_signature, failure.code, failure.message, failure.event_id, at)
+    latest = (
+        select(*columns)
+        .with_hint(EventFailure, choose_index_hint(EventFilter()), "mysql")
+        .where(failure.tenant_id == admin.tenant_id)
+        .order_by(at.desc())
+        .limit(SCAN_LIMIT)
+    )
+    queries = [latest.where(at.is_not(None)), latest.where(at.is_(None))]
+    if event_ids:
+        queries.append(select(*columns).where(failure.event_id.in_(event_ids)))
+    for failures in (query.subquery() for query in queries):
+        matches = contains_text(failures.c.code, text) | contains_text(failures.c.message, text)
+        rows = session.execute(select(failures).where(matches).limit(10 * limit))
+        for signature, code, message, event_id, quarantined_at in rows:
             public_id = encode_id(Prefix.EVENT, event_id)
-            found.setdefault(
-                signature, ErrorMatch(signature, code, message, public_id, is_quarantined)
-            )
+            match = ErrorMatch(signature, code, message, public_id, quarantined_at is not None)
+            found.setdefault(signature, match)
     return list(found.values())[:limit]

@@ -20,12 +20,12 @@ from restante.lifecycle import State
 from restante.models.inbox import EventFailure
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.quarantine.selection import build_failure_conditions, choose_index_hint
-from restante.storage import pagination
+from restante.quarantine.selection import build_failure_conditions, choose_index_hint, split_filter
+from restante.storage import pagination, search_steps
 from restante.storage.clock import format_timestamp
-from restante.storage.keyset import is_after
 from restante.storage.loading import select_count
 from restante.storage.pagination import Page
+from restante.storage.search_steps import Position, Resume, Scan, SearchPage
 
 COUNT_CAP = 10_000
 """Counts are exact up to this number."""
@@ -54,36 +54,21 @@ def list_quarantined(
     *,
     limit: int,
     token: str | None = None,
-    with_payloads: bool = True,
 ) -> Page[bytes]:
-    """Return a page of events as JSON objects, latest first.
+    """Return a page of events as JSON objects with their payloads, latest first.
 
     Raises:
         PageTokenInvalid: The token does not belong to this list.
     """
-    admin.require(Permission.QUARANTINE_READ)
-    list_key = ("quarantined", admin.tenant_id.hex(), filters.page_key)
-    position = pagination.decode(session, list_key, token)
-    at = EventFailure.quarantined_at
-    signature = EventFailure.failure_signature
-    id_ = EventFailure.event_id
-    query = (
-        select_failures(admin.tenant_id, filters, at, signature, id_)
-        .order_by(at.desc(), signature.desc(), id_.desc())  # This is the index order.
-        .limit(limit + 1)
-    )
-    if position is not None:
-        previous = datetime.fromisoformat(position[0]), position[1], bytes.fromhex(position[2])
-        query = query.where(is_after((at, signature, id_), previous, descending=True))
-    rows = session.execute(query).all()
-    event_ids = [row.event_id for row in rows[:limit]]
-    last = failures.load_last_failures(session, event_ids)
-    loaded = {} if with_payloads else _load_events(session, event_ids, StoredRow)
+    scan = _build_scan(admin, filters)
+    query = scan.select_after(search_steps.decode_position(session, scan.list_key, token))
+    rows = session.execute(query.where(*scan.conditions).limit(limit + 1)).all()
+    last = failures.load_last_failures(session, [row.event_id for row in rows[:limit]])
     events: list[bytes] = []
     size = 0
     for n, row in enumerate(rows[:limit]):
-        if with_payloads:  # Read one at a time, because a few can fill the page.
-            loaded = _load_events(session, [row.event_id], RowWithPayload)
+        # Read one at a time, because a few can fill the page.
+        loaded = _load_events(session, [row.event_id], RowWithPayload)
         if row.event_id not in loaded or row.event_id not in last:
             continue  # The event has just left the quarantine.
         event = _quarantined_json(loaded[row.event_id], last[row.event_id], row.quarantined_at)
@@ -92,7 +77,51 @@ def list_quarantined(
             limit = n
             break
         events.append(event)
-    return Page(events, pagination.paginate(session, list_key, rows, limit, list).next_token)
+    return Page(events, pagination.paginate(session, scan.list_key, rows, limit, list).next_token)
+
+
+def search_quarantined(
+    session: Session,
+    admin: AdminCaller,
+    filters: EventFilter,
+    *,
+    limit: int,
+    token: str | None = None,
+    resume: Resume | None = None,
+) -> SearchPage[bytes]:
+    """Take one step of a search, and return the page's events so far, without their payloads.
+
+    The list is that of `list_quarantined`, and the arguments are those of `search_steps.search_page`.
+    """
+
+    def load_documents(matches: list[Position]) -> list[bytes]:
+        event_ids = [match.id for match in matches]
+        last = failures.load_last_failures(session, event_ids)
+        loaded = _load_events(session, event_ids, StoredRow)
+        return [
+            _quarantined_json(loaded[match.id], last[match.id], match.at)
+            for match in matches
+            if match.id in loaded and match.id in last
+        ]
+
+    scan = _build_scan(admin, filters)
+    page = search_steps.search_page(session, scan, limit=limit, token=token, resume=resume)
+    return page.load(load_documents)
+
+
+def _build_scan(admin: AdminCaller, filters: EventFilter) -> Scan:
+    admin.require(Permission.QUARANTINE_READ)
+    indexed, others = split_filter(filters)
+    at = EventFailure.quarantined_at
+    columns = (at, EventFailure.event_id, EventFailure.failure_signature)
+    return Scan(
+        list_key=("quarantined", admin.tenant_id.hex(), filters.page_key),
+        rows=select_failures(admin.tenant_id, indexed, *columns),
+        rows_by_id=select(*columns).where(at.is_not(None), *build_failure_conditions(indexed)),
+        # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
+        conditions=[condition.is_(True) for condition in build_failure_conditions(others)],
+        order=("at", "extra", "id"),
+    )
 
 
 def select_failures(tenant_id: bytes, filters: EventFilter, *columns: Any) -> AnySelect:

@@ -9,9 +9,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, select
 from sqlalchemy.orm import Session
@@ -46,6 +46,13 @@ _IS_REMOVED = "belongs to an agent that was removed. Discard the event instead."
 _IS_ASSIGNED = (
     "belongs to an assignment and cannot be amended. Redrive the event or create a new assignment."
 )
+_INDEXES = {
+    "recipient_id": "inbox",  # This index also contains the signature.
+    "failure_signature": "signature",
+    "project_id": "project",
+    "quarantine_reason": "reason",
+}
+"""The name of the index for each field of a filter, the most selective first."""
 _EVENT = InboxEvent.__table__.alias("failed_event")
 EVENT_TYPE, EVENT_SENDER = (
     select(column)
@@ -89,14 +96,17 @@ class SelectedEventRow(NamedTuple):
 
 def choose_index_hint(filters: EventFilter) -> str:
     """Return the hint for the index that has the matching failures in time order."""
-    by_filter = {
-        "inbox": filters.recipient_id,  # This index also contains the signature.
-        "signature": filters.failure_signature,
-        "project": filters.project_id,
-        "reason": filters.quarantine_reason,
-    }
-    name = next((name for name, value in by_filter.items() if value), "time")
+    name = next((name for field, name in _INDEXES.items() if getattr(filters, field)), "time")
     return f"FORCE INDEX (ix_restante_event_failure_by_{name})"
+
+
+def split_filter(filters: EventFilter) -> tuple[EventFilter, EventFilter]:
+    """Return the part of a filter that the index of `choose_index_hint` covers, and the rest."""
+    with_index = [field for field in _INDEXES if getattr(filters, field)]
+    fields = [*with_index[:1], "since", "until"]
+    indexed = EventFilter(**{field: getattr(filters, field) for field in fields})
+    cleared: dict[str, Any] = dict.fromkeys(fields)
+    return indexed, replace(filters, **cleared)
 
 
 def build_failure_conditions(filters: EventFilter) -> list[ColumnElement[bool]]:

@@ -7,7 +7,7 @@ hooks. The tables are defined in `restante.models`.
     Transactions     transaction, session, failures, application
     Frequent work    group_commit, delivery_session, statements, sqlite_statements, key_list
     Query helpers    clock, due, keyset, loading, lookups, numbering, pagination, prune,
-                     repeated_select, tenant_status, text
+                     repeated_select, search_steps, tenant_status, text
     Schema upgrades  migrate, upgrade
     Disk space       sqlite_space
 

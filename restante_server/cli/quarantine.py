@@ -26,11 +26,12 @@ from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, EventFilter
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.models.members import Role
-from restante.quarantine.listing import list_quarantined
+from restante.quarantine.listing import search_quarantined
 from restante.reporting.events.event_detail import VisibleContent, inspect_event, read_content
 from restante.reporting.events.event_labels import load_labels
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
+from restante.storage.search_steps import Resume, SearchPage
 from restante_server.cli import base, output
 from restante_server.cli.event_filters import filter_options, read_filter
 from restante_server.cli.jobs import finish_job
@@ -78,21 +79,22 @@ def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -
     The list has no payloads. To read one, run `restante quarantine show`.
     """
 
-    def work(session: Session, admin: AdminCaller) -> Page[dict[str, Any]]:
+    def take_step(session: Session, admin: AdminCaller, resume: Resume | None) -> SearchPage[Any]:
         chosen = read_filter(session, admin, QUARANTINE_FILTERS, filters)
-        page = list_quarantined(
-            session, admin, chosen, limit=limit, token=token, with_payloads=False
-        )
+        page = search_quarantined(session, admin, chosen, limit=limit, token=token, resume=resume)
         rows = [{name: e[name] for name in _LISTED_FIELDS} for e in map(orjson.loads, page.items)]
         names = display_names(session, admin.tenant_id, [row["recipient_id"] for row in rows])
         for row in rows:
             row["agent"] = names.get(row["recipient_id"])
             error = row["last_error"] or {}
             row["code"], row["message"] = error.get("code"), _shorten(error.get("message"))
-        return Page(rows, page.next_token)
+        return replace(page, items=rows)
 
+    page = run_as_admin(tenant, take_step, None)
+    while page.progress.searched_to and page.progress.token:
+        page = run_as_admin(tenant, take_step, Resume(page.progress.token))
     columns = ("event_id", "agent", "project", "type", "quarantined_at", "code", "message")
-    output.print_page("events", run_as_admin(tenant, work), columns)
+    output.print_page("events", Page(page.items, page.next_token), columns)
 
 
 def _shorten(message: str | None) -> str | None:

@@ -15,10 +15,11 @@ from blueprints.console.access.scope_editor import load_editor
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
 from blueprints.console.common.lookups import load_live_client, load_names, load_slugs
+from blueprints.console.common.search_steps import search_paging
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
 from restante.audit.entries import Action
-from restante.audit.listing import list_entries
+from restante.audit.listing import search_entries
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client, PrincipalKind
@@ -68,12 +69,12 @@ def index(session: Session) -> str:
 def history(session: Session) -> str:
     """List granted and withdrawn scopes, newest first."""
     admin, agent = current_user.admin, request.args.get("agent") or None
-    page = list_entries(
+    page = search_entries(
         session,
         admin.tenant_id,
         action=Action.GRANT_ASSIGN,
         target=agent,
-        **paging(ENTRIES_PER_PAGE),
+        **search_paging(ENTRIES_PER_PAGE),
     )
     changes = group_grant_changes(page.items)
     ids = [text for change in changes for text in (change.agent, change.actor)]
@@ -81,6 +82,7 @@ def history(session: Session) -> str:
         "console/access/scope_history.html",
         entries=changes,
         page_token=page.next_token,
+        search=page.progress,
         agent=agent,
         names=load_names(session, [*ids, agent]),
     )

@@ -12,6 +12,7 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.console.common.forms import FORM_KEY_FIELD, parse_times
 from blueprints.console.common.return_link import BACK_FIELD
+from blueprints.console.common.search_steps import PROGRESS_FIELD
 from blueprints.console.common.user import current_user
 from restante.ids import Prefix, decode_id
 from restante.inbox.reading.event_filter import EventFilter, FilterSet, InvalidFilter, parse_filter
@@ -46,7 +47,7 @@ SELECTION_FIELDS = ("event", "selected", "all", "counted")
 `all=yes` selects the whole quarantine. `counted` is the time of the dry run.
 """
 _VALUE_LABELS = {"since": TIME_RANGES, "quarantine_reason": REASON_LABELS}
-_LIST_FIELDS = ("page", "selected", "view")
+_LIST_FIELDS = ("page", "selected", "view", PROGRESS_FIELD)
 _FORM_FIELDS = ("csrf", "audit_reason", FORM_KEY_FIELD, BACK_FIELD)
 
 

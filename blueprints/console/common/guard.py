@@ -21,6 +21,7 @@ from blueprints.api_common.auth import requires, signed_in
 from blueprints.api_common.call import read_form
 from blueprints.console.common import drafts, responses
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
+from blueprints.console.common.search_steps import is_search_step
 from blueprints.console.common.user import current_user, reload_user
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
@@ -162,8 +163,8 @@ def find_saved_form(path: str) -> SavedForm | None:
 
 
 def is_background_request() -> bool:
-    """Return whether a page's `#poll` element sent this request, rather than a person."""
-    return request.method == "GET" and htmx.trigger == "poll"
+    """Return whether a page's `#poll` element or its search sent this request, not a person."""
+    return is_search_step() or (request.method == "GET" and htmx.trigger == "poll")
 
 
 def check_public_request(cookie: str | None) -> None:

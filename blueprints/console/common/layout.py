@@ -15,6 +15,7 @@ from blueprints.console.common import cookies, responses
 from blueprints.console.common.forms import new_form_key
 from blueprints.console.common.guard import login_required
 from blueprints.console.common.return_link import find_return_url
+from blueprints.console.common.search_steps import is_search_step
 from blueprints.console.common.user import current_user, is_local_demo
 from blueprints.console.login.passkey_forms import needs_passkey
 from restante.callbacks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
@@ -126,11 +127,14 @@ def build_template_context() -> dict[str, Any]:
         "return_url": find_return_url(),
         "poll_url": current_url,
         "is_first_page": "page" not in request.values,
+        "is_search_step": is_search_step(),
     }
 
 
 def _load_layout(session: Session) -> dict[str, Any]:
     """Query what the sidebar and the banners show. A view that has the badges sets `g.badges`."""
+    if is_search_step():
+        return {"badges": {}, "now": database_now(session)}
     return {
         **(g.pop("badges", None) or load_badges(session)),
         "suggests_passkey": _should_suggest_passkey(session),

@@ -13,6 +13,7 @@ from flask import has_request_context, request
 
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.responses import match_rule, safe_next_url
+from blueprints.console.common.search_steps import PROGRESS_FIELD
 
 BACK_FIELD = "back"
 _MAX_URL_LENGTH = 2_000
@@ -60,7 +61,7 @@ def find_return_url() -> str | None:
 
 def build_list_url() -> str:
     """Return the URL of the first page of the list that this request shows."""
-    cleared = dict.fromkeys(("page", "selected", BACK_FIELD))
+    cleared = dict.fromkeys(("page", "selected", PROGRESS_FIELD, BACK_FIELD))
     return with_query(quote(request.path), request.args, cleared)
 
 

@@ -112,7 +112,7 @@ def load_inbox(session: Session, agent_id: str) -> InboxOverview:
 def in_flight(session: Session, agent_id: str) -> Response:
     """List the events that the agent has claimed, with the time left on each lease."""
     inbox = load_inbox(session, agent_id)
-    events, token = list_events(
+    page = list_events(
         session,
         current_user.admin,
         inbox.agent,
@@ -124,10 +124,10 @@ def in_flight(session: Session, agent_id: str) -> Response:
         session,
         inbox,
         "in-flight",
-        in_flight=events,
+        in_flight=page.items,
         projects=load_slugs(session),
-        labels=load_labels(session, current_user.admin, [event.event_id for event in events]),
-        page_token=token,
+        labels=load_labels(session, current_user.admin, [event.event_id for event in page.items]),
+        page_token=page.next_token,
     )
 
 

@@ -20,6 +20,7 @@ from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.json_viewer import with_redaction_labels
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.sealed import seal, unseal
+from blueprints.console.common.search_steps import is_search_step, search_paging
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
@@ -27,12 +28,15 @@ from restante.inbox.reading.event_filter import LIST_FILTERS
 from restante.permissions.roles import Permission
 from restante.reporting.events.event_detail import inspect_event, read_content
 from restante.reporting.events.event_labels import list_failed_ids, load_labels
+from restante.reporting.inboxes.inbox_events import ListedEvent
 from restante.reporting.search.event_counts import count_events
-from restante.reporting.search.event_search import SCAN_LIMIT, EventPage, list_tenant_events
+from restante.reporting.search.event_search import list_tenant_events
 from restante.reporting.search.name_search import list_agent_names
 from restante.reporting.search.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.search.payload_search import PayloadResults, read_payloads, search_payloads
 from restante.reporting.search.search_terms import list_recent_terms
+from restante.storage import search_steps
+from restante.storage.search_steps import SearchPage
 from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("event_list", __name__)
@@ -67,7 +71,7 @@ def open_payloads(session: Session) -> Response:
     if len(text) > MAX_TEXT_LENGTH:
         error = f"Enter at most {MAX_TEXT_LENGTH} characters, not {len(text):,}"
         selection = _read_selection(session).with_errors({"payload text": error})
-        return _render(session, selection, EventPage([]), status=422, text=text[:2_000])
+        return _render(session, selection, SearchPage([]), status=422, text=text[:2_000])
     view = seal(session, text, purpose=request.path)
     return redirect(with_query(request.path, request.args, {"view": view}), 303)
 
@@ -83,7 +87,7 @@ def show_payloads() -> Response:
         return run_transaction(_render_without_view)
     if selection.errors:
         return run_transaction(
-            lambda session: _render(session, selection, EventPage([]), text=text)
+            lambda session: _render(session, selection, SearchPage([]), text=text)
         )
     admin, database, query = current_user.admin, app_state().database, PayloadQuery(text)
     results: PayloadResults | None = None
@@ -128,16 +132,17 @@ def _build_list_url() -> str:
     return with_query(url_for("console.events.index"), request.args, {"view": None})
 
 
-def _list_events(session: Session, selection: EventSelection) -> EventPage:
+def _list_events(session: Session, selection: EventSelection) -> SearchPage[ListedEvent]:
     if selection.errors:
-        return EventPage([])
-    return list_tenant_events(session, current_user.admin, selection.filter, **paging(PAGE_SIZE))
+        return SearchPage([])
+    admin = current_user.admin
+    return list_tenant_events(session, admin, selection.filter, **search_paging(PAGE_SIZE))
 
 
 def _render(
     session: Session,
     selection: EventSelection,
-    page: EventPage,
+    page: SearchPage[ListedEvent],
     *,
     status: int = 200,
     reads_selected: bool = False,
@@ -150,14 +155,19 @@ def _render(
         if raw_id := decode_id(Prefix.EVENT, selected_id):
             selected = inspect_event(session, admin, raw_id)
             content = read_content(session, admin, raw_id) if reads_selected else None
-    events = [event for event in (*page.events, selected) if event is not None]
+    events = [event for event in (*page.items, selected) if event is not None]
     filtered_ids = [selection.fields.get("recipient"), selection.filter.sender_id]
     names = load_names(session, [*filtered_ids, *(event.recipient_id for event in events)])
     inbox_id = selection.filter.recipient_id
+    if not is_search_step():
+        context["choices"] = _list_choices(session, page)
+        if not selection.errors:
+            context["counts"] = count_events(session, admin, selection.filter)
     return render_form(
         "console/inboxes/events.html",
         poll_url=_build_list_url(),  # A poll must not read payloads again.
         page=page,
+        search=page.progress,
         labels=load_labels(
             session, admin, [event.event_id for event in events], failed_ids=list_failed_ids(events)
         ),
@@ -169,13 +179,11 @@ def _render(
         selected_id=selected_id,
         selected=selected,
         content=content,
-        counts=None if selection.errors else count_events(session, admin, selection.filter),
         projects=load_slugs(session),
         projects_without_payloads=_list_projects_without_payloads(session, selection)
         if context.get("results")
         else [],
-        choices=_list_choices(session, page),
-        scan_limit=SCAN_LIMIT,
+        scan_limit=search_steps.SCAN_LIMIT,
         **context,
     )
 
@@ -190,11 +198,11 @@ def _list_projects_without_payloads(session: Session, selection: EventSelection)
     )
 
 
-def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
+def _list_choices(session: Session, page: SearchPage[ListedEvent]) -> dict[str, Any]:
     """Return the options and suggestions of each filter."""
     admin = current_user.admin
     choices: dict[str, Any] = {
-        name: {value for event in page.events if (value := getattr(event, name))}
+        name: {value for event in page.items if (value := getattr(event, name))}
         for name in ("type", "sender", "correlation_id", "ordering_key")
     }
     for name, terms in list_recent_terms(session, admin, limit=MAX_SUGGESTIONS).items():

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.common import current_user, forms, permission_required
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.filters import plural
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.responses import CSV_MEDIA_TYPE, attachment, format_csv_row
+from blueprints.console.common.search_steps import is_search_step, search_paging
 from blueprints.console.inboxes.agent import render_agent_page
 from restante.accounts.agents import pause_agent, pause_agents
+from restante.accounts.clients import get_client
 from restante.audit.entries import Action
 from restante.inbox.events.runs import list_costs
 from restante.inbox.state.deliver_now import load_failed_claims
@@ -93,44 +95,58 @@ def index(session: Session) -> str:
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state."""
     admin, state = current_user.admin, forms.read_state_filter(Status, "status")
+    if is_search_step():
+        agent = get_client(session, admin.tenant_id, AGENT, agent_id)
+        events = _load_events(session, agent, state)
+        return render_form("console/inboxes/agent_inbox.html", **events)
     inbox = overviews.read_inbox(session, admin, agent_id)
-    # The scheduled event that is due next matters most.
-    default_order = "oldest" if state is Status.SCHEDULED else "newest"
-    order = request.args["order"] if request.args.get("order") in ORDERS else default_order
-    retrying = state is Status.PENDING and "retrying" in request.args
-    rows, token = inbox_events.list_events(
-        session,
-        admin,
-        inbox.agent,
-        state,
-        newest_first=order == "newest",
-        only_delayed=retrying,
-        **forms.paging(EVENTS_PER_PAGE),
-    )
     waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
     explanation = diagnose_inboxes(session, admin, [inbox]).get(inbox.agent.id)
     overdue = explanation and explanation.wait
-    event_ids = [row.event_id for row in rows]
     return render_agent_page(
         session,
         inbox,
         "inbox",
         history=load_charts(session, inbox, filtered=False),
-        state=state,
-        order=order,
-        counts={**inbox.counts, **inbox_events.count_finished(session, inbox.agent)},
-        labels=load_labels(session, admin, event_ids, failed_ids=list_failed_ids(rows)),
-        projects=load_slugs(session),
+        finished=inbox_events.count_finished(session, inbox.agent),
         costs=list_costs(session, inbox.agent.id),
-        rows=rows,
-        page_token=token,
-        retrying=retrying,
         explanation=explanation,
         overdue_wait=overdue and load_details(session, admin.tenant_id, overdue),
         notes=load_notes(session, admin, inbox),
         waits=[load_details(session, admin.tenant_id, wait) for wait in waits],
-        failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
+        **_load_events(session, inbox.agent, state),
     )
+
+
+def _load_events(session: Session, agent: Client, state: Status | None) -> dict[str, Any]:
+    """Return the template variables for the list of events on an inbox's page."""
+    admin = current_user.admin
+    # The scheduled event that is due next matters most.
+    default_order = "oldest" if state is Status.SCHEDULED else "newest"
+    order = request.args["order"] if request.args.get("order") in ORDERS else default_order
+    retrying = state is Status.PENDING and "retrying" in request.args
+    page = inbox_events.list_events(
+        session,
+        admin,
+        agent,
+        state,
+        newest_first=order == "newest",
+        only_delayed=retrying,
+        **search_paging(EVENTS_PER_PAGE),
+    )
+    event_ids = [row.event_id for row in page.items]
+    return {
+        "agent": agent,
+        "state": state,
+        "order": order,
+        "rows": page.items,
+        "page_token": page.next_token,
+        "search": page.progress,
+        "labels": load_labels(session, admin, event_ids, failed_ids=list_failed_ids(page.items)),
+        "projects": load_slugs(session),
+        "retrying": retrying,
+        "failures": load_failed_claims(session, agent, event_ids) if retrying else {},
+    }
 
 
 @blueprint.post("/inboxes/<agent_id>/pause")

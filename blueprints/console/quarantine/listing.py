@@ -18,15 +18,16 @@ from blueprints.console.common.event_selection import (
     read_list_selection,
 )
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
-from blueprints.console.common.forms import InvalidInput, join_errors, paging
+from blueprints.console.common.forms import InvalidInput, join_errors
 from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.search_steps import is_search_step, search_paging
 from restante.accounts.tenants import load_redacted_paths
 from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.bulk.progress import JobProgress, list_job_progress
 from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
-from restante.quarantine.listing import list_quarantined
+from restante.quarantine.listing import search_quarantined
 from restante.reporting.events.event_detail import (
     inspect_event,
     load_provider_messages,
@@ -133,7 +134,7 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
     if cause is not None:
         args["failure_signature"] = cause
     selection = read_list_selection(session, QUARANTINE_FILTERS, args)
-    if cause is not None:
+    if cause is not None and not is_search_step():
         if selection.errors.keys() - {"failure_signature"}:
             back_url = url_for(".show_cause", signature=cause)
             raise InvalidInput(join_errors(selection.errors), back_url=back_url)
@@ -143,10 +144,8 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
             return render_template("console/quarantine/no_matches.html", filters=filters), 404
         group = groups[0]
         running = list_unfinished_jobs(session, selection.filter)
-    documents, token = list_quarantined(
-        session, admin, selection.filter, with_payloads=False, **paging(PAGE_SIZE)
-    )
-    rows = [_parse_row(text) for text in documents]
+    page = search_quarantined(session, admin, selection.filter, **search_paging(PAGE_SIZE))
+    rows = [_parse_row(text) for text in page.items]
     actor_ids = [progress.job.actor_id for progress in running]
     return render_template(
         "console/quarantine/events.html",
@@ -155,10 +154,11 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
         **({} if group is None else _describe_cause(session, selection.filter, group)),
         rows=rows,
         labels=load_labels(session, admin, [row["event_id"] for row in rows]),
-        page_token=token,
+        page_token=page.next_token,
+        search=page.progress,
         running=running,
         names=load_names(session, [*(row["recipient_id"] for row in rows), *actor_ids]),
-        **_filter_choices(session),
+        **({"projects": load_slugs(session)} if is_search_step() else _filter_choices(session)),
     )
 
 

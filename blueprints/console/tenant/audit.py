@@ -18,18 +18,20 @@ from blueprints.console.callbacks.callback_status import CHALLENGE_FAILURES
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.forms import InvalidInput, join_errors, paging, parse_times
+from blueprints.console.common.forms import InvalidInput, join_errors, parse_times
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import CSV_MEDIA_TYPE, attachment, format_csv_row
+from blueprints.console.common.search_steps import search_paging
 from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
-from restante.audit.listing import list_entries, read_entry
+from restante.audit.listing import list_entries, read_entry, search_entries
 from restante.audit.verify import begin_chain, verify_batch
 from restante.members.sessions import resume_session
 from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
+from restante.storage.search_steps import SearchPage
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("audit", __name__)
@@ -80,9 +82,10 @@ def index(session: Session) -> str:
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, request.args)
-    page: pagination.Page[AuditEntry] = pagination.Page([])
+    page: SearchPage[AuditEntry] = SearchPage([])
     if not audit_filter.errors:
-        page = list_entries(session, admin.tenant_id, **paging(PAGE_SIZE), **audit_filter.filters)
+        paging = search_paging(PAGE_SIZE)
+        page = search_entries(session, admin.tenant_id, **paging, **audit_filter.filters)
     ids = [id_ for entry in page.items for id_ in (entry.actor_id, entry.target)]
     names = load_names(session, ids)
     return render_template(
@@ -91,6 +94,7 @@ def index(session: Session) -> str:
         filter_labels=FILTER_LABELS,
         entries=page.items,
         page_token=page.next_token,
+        search=page.progress,
         actions=list(Action),
         names=names,
         actor_names=sorted({name for id_, name in names.items() if id_.startswith(_NAMED_IDS)}),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import NamedTuple
 
 from sqlalchemy import ColumnElement, Table, case, select
 
@@ -15,14 +14,6 @@ from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.models.inbox import EventContent, EventFailure, InboxEvent, ScheduledEvent
 from restante.storage.text import equals_text
-
-
-class EventKey(NamedTuple):
-    """An event's place in the order of a search. Only a search in one inbox needs the number."""
-
-    available_at: datetime
-    event_id: bytes
-    sequence_number: int | None = None
 
 
 def get_table(filters: EventFilter) -> Table:

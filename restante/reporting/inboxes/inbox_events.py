@@ -5,18 +5,27 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import orjson
-from sqlalchemy import ColumnElement, SQLColumnExpression, select, union_all
+from sqlalchemy import (
+    ColumnElement,
+    SQLColumnExpression,
+    bindparam,
+    case,
+    func,
+    select,
+    union_all,
+)
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import indexes
 from restante.inbox.events.lookup import StoredRow, stored_columns
-from restante.inbox.events.rows import INBOX_TABLES, join_content, select_by_pk
+from restante.inbox.events.rows import INBOX_TABLES, join_content, select_by_event_id, select_by_pk
 from restante.inbox.leasing.live_claims import claimed_by
+from restante.inbox.reading.event_counts import iter_ranks
 from restante.lifecycle import (
     FINAL_STATUSES,
     STATUS_BY_STATE,
@@ -36,15 +45,24 @@ from restante.models.inbox import (
 )
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.reporting.events.event_conditions import EventKey
 from restante.reporting.events.event_timing import EventTiming, load_timings
 from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP
-from restante.storage import pagination
+from restante.storage import pagination, search_steps
 from restante.storage.clock import database_now
 from restante.storage.keyset import is_after
 from restante.storage.loading import count_rows
+from restante.storage.repeated_select import RepeatedSelect
+from restante.storage.search_steps import Position, Resume, Scan, SearchPage
 
 _NUMBER = InboxEvent.sequence_number
+_QUEUED = select(QueueEntry.sequence_number).with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+
+
+class Count(NamedTuple):
+    """A number of events. If it is not exact, there may be more."""
+
+    number: int
+    is_exact: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +73,7 @@ class ListedEvent:
         retry_at: The end of the retry delay, if the event is waiting for it.
     """
 
-    key: EventKey
+    key: Position
     event_id: str
     recipient_id: str
     sequence_number: int | None
@@ -119,28 +137,34 @@ def list_events(
     *,
     limit: int,
     token: str | None = None,
+    resume: Resume | None = None,
     newest_first: bool = True,
     only_delayed: bool = False,
-) -> pagination.Page[ListedEvent]:
+) -> SearchPage[ListedEvent]:
     """Return a page of an inbox's events.
 
     Events that have no sequence number yet count as the newest, in the order of their due time.
 
     `agent` is an agent that the caller has already loaded for this tenant. `status` is the status
     to list, or None for all unfinished events. `only_delayed` narrows the pending events to those
-    that wait for a retry.
+    that wait for a retry. No index lists the completed events, so they are searched in steps (see
+    `search_steps.search_page`).
 
     Raises:
         PageTokenInvalid: The token does not belong to this list.
     """
     admin.require(Permission.EVENTS_READ)
     list_key = ("inbox", agent.public_id, status or "", str(newest_first))
+    page = _Range(agent.id, newest_first, limit + 1)
+    if status is Status.COMPLETED:
+        scan = _build_completed_scan(list_key, page)
+        matches = search_steps.search_page(session, scan, limit=limit, token=token, resume=resume)
+        return matches.load(lambda keys: _load_matches(session, page, keys))
     after = pagination.decode(session, list_key, token)
     statuses = set(Status) - FINAL_STATUSES if status is None else {status}
     states = [state for state, shown in STATUS_BY_STATE.items() if shown in statuses]
     if only_delayed:
         states = [State.DELAYED]
-    page = _Range(agent.id, newest_first, limit + 1)
     numbered: list[ListedRow] = []
     unnumbered: list[ListedRow] = []
     if not isinstance(after, list) or newest_first:
@@ -150,10 +174,25 @@ def list_events(
         part = page._replace(after=after if isinstance(after, list) else None)
         unnumbered = _load_unnumbered(session, statuses, part)
     rows = [*unnumbered, *numbered] if newest_first else [*numbered, *unnumbered]
-    now = database_now(session)
     found = pagination.paginate(session, list_key, rows, limit, _get_position)
-    timings = load_timings(session, found.items, now)
-    return found.map(lambda row: build_event(row, now, timings.get(row.event_id)))
+    return SearchPage(build_events(session, found.items), found.next_token)
+
+
+def _build_completed_scan(list_key: tuple[str, ...], page: _Range) -> Scan:
+    columns = (InboxEvent.available_at, InboxEvent.event_id, _NUMBER)
+    return Scan(
+        list_key=(*list_key, "search"),
+        rows=select_by_pk(*columns).filter_by(recipient_id=page.recipient_id),
+        rows_by_id=select_by_event_id(*columns),
+        conditions=[InboxEvent.state == State.COMPLETED],
+        order=("extra",),
+        descending=page.descending,
+    )
+
+
+def _load_matches(session: Session, page: _Range, keys: Sequence[Position]) -> list[ListedEvent]:
+    numbers = [cast("int", key.extra) for key in keys]
+    return build_events(session, _load_events(session, page, numbers))
 
 
 def _get_position(row: ListedRow) -> Any:
@@ -192,53 +231,94 @@ def list_leases(
     return [
         event
         for row in rows
-        if (event := build_event(row, now)).status is Status.CLAIMED
+        if (event := _build_event(row, now)).status is Status.CLAIMED
         and (not generations or generations[row.event_id] == row.claim_generation)
         and consumer in (None, row.consumer)
     ]
 
 
-def count_finished(session: Session, agent: Client) -> dict[Status, int]:
-    """Count an inbox's finished events that are not archived yet, by status.
-
-    A count above `INBOX_COUNT_CAP` means that there may be more.
-    """
-    counts = {
-        STATUS_BY_STATE[state]: _count(session, _select_numbers(session, agent.id, state))
-        for state in (State.COMPLETED, State.CANCELLED, State.EXPIRED)
-    }
+def count_finished(session: Session, agent: Client) -> dict[Status, Count]:
+    """Count an inbox's finished events that are not archived yet, by status, up to a limit."""
+    project_ids = _list_project_ids(session, agent.id)
+    cancelled, expired = (
+        _count(session, _select_queued(agent.id, project_ids, state))
+        for state in (State.CANCELLED, State.EXPIRED)
+    )
     unscheduled = select(ScheduledEvent.event_id).filter_by(recipient_id=agent.id, due_at=None)
-    counts[Status.CANCELLED] += _count(session, unscheduled)
-    return counts
+    return {
+        Status.COMPLETED: _count_completed(session, agent.id),
+        Status.CANCELLED: _cap(cancelled + _count(session, unscheduled)),
+        Status.EXPIRED: _cap(expired),
+    }
+
+
+def _count_completed(session: Session, recipient_id: bytes) -> Count:
+    """Count the completed events among an inbox's oldest events, because no index lists them."""
+    events = select_by_pk(InboxEvent.state).filter_by(recipient_id=recipient_id).order_by(_NUMBER)
+    state = events.limit(INBOX_COUNT_CAP + 1).subquery().c.state
+    totals = select(func.count(), func.count(case((state == State.COMPLETED, 1))))
+    examined, completed = session.execute(totals).one()
+    return Count(min(completed, INBOX_COUNT_CAP), is_exact=examined <= INBOX_COUNT_CAP)
 
 
 def _count(session: Session, query: AnySelect) -> int:
     return count_rows(session, query.limit(INBOX_COUNT_CAP + 1))
 
 
-def _select_numbers(session: Session, recipient_id: bytes, *states: State) -> AnySelect:
-    """Select the sequence numbers of an inbox's completed events, or of those in other states."""
-    if states == (State.COMPLETED,):
-        return select_by_pk(_NUMBER).filter_by(recipient_id=recipient_id, state=State.COMPLETED)
+def _cap(number: int) -> Count:
+    return Count(min(number, INBOX_COUNT_CAP), is_exact=number <= INBOX_COUNT_CAP)
+
+
+def _list_project_ids(session: Session, recipient_id: bytes) -> Sequence[bytes]:
     projects = select(Project.project_id).join(Inbox, Inbox.tenant_id == Project.tenant_id)
-    # With a join in place of this list, the database would read the entries of all states.
-    project_ids = session.scalars(projects.where(Inbox.recipient_id == recipient_id)).all()
-    entry = QueueEntry
-    queued = (
-        select(entry.sequence_number)
-        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
-        .where(entry.recipient_id == recipient_id, entry.project_id.in_(project_ids))
-    )
-    claimed = select(LeaseEntry.sequence_number).filter_by(recipient_id=recipient_id)
-    parts = (
-        claimed if state is State.CLAIMED else queued.filter_by(state=state) for state in states
-    )
-    return select(union_all(*parts).subquery())
+    return session.scalars(projects.where(Inbox.recipient_id == recipient_id)).all()
+
+
+def _select_queued(recipient_id: bytes, project_ids: Sequence[bytes], state: State) -> AnySelect:
+    """Select the sequence numbers of an inbox's queue entries in one state."""
+    # With a join in place of the list of projects, the database would read the entries of all states.
+    in_state = _QUEUED.filter_by(recipient_id=recipient_id, state=state)
+    return in_state.where(QueueEntry.project_id.in_(project_ids))
 
 
 def _list_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
     """Return the sequence numbers of the next events in these states."""
-    query = _select_numbers(session, page.recipient_id, *states)
+    numbers: set[int] = set()
+    if State.CLAIMED in states:
+        claimed = select(LeaseEntry.sequence_number).filter_by(recipient_id=page.recipient_id)
+        numbers.update(session.scalars(_select_next(claimed, states, page)))
+    if queued_states := [state for state in states if state is not State.CLAIMED]:
+        numbers.update(_list_queued_numbers(session, queued_states, page))
+    return sorted(numbers, reverse=page.descending)[: page.limit]
+
+
+def _list_queued_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
+    """Return sequence numbers of queue entries in these states, among them all those of the page."""
+    project_ids = _list_project_ids(session, page.recipient_id)
+    parts = [_select_queued(page.recipient_id, project_ids, state) for state in states]
+    most = search_steps.SCAN_LIMIT
+    if all(count_rows(session, part.limit(most + 1)) <= most for part in parts):
+        query = select(union_all(*parts).subquery())
+        return session.scalars(_select_next(query, states, page)).all()
+    # Sorting so many entries would take long. Those of one priority are already in order.
+    groups = [
+        {"project": project_id, "state_is": state.value, "rank_is": rank}
+        for project_id in project_ids
+        for state in states
+        for rank, _ in iter_ranks(session, page.recipient_id, project_id, state)
+    ]
+    group = _QUEUED.filter_by(
+        recipient_id=page.recipient_id,
+        project_id=bindparam("project"),
+        state=bindparam("state_is"),
+        rank=bindparam("rank_is"),
+    )
+    found = RepeatedSelect(_select_next(group, states, page)).rows_for_each(session, groups)
+    return [row.sequence_number for rows in found for row in rows]
+
+
+def _select_next(query: AnySelect, states: Sequence[State], page: _Range) -> AnySelect:
+    """Restrict a query of sequence numbers to those of the page."""
     number = query.selected_columns.sequence_number
     if states == [State.DELAYED]:  # Leave out the events that wait for an answer.
         ended_by = select_by_pk(InboxEvent.claim_ended_by)
@@ -246,7 +326,7 @@ def _list_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
         query = query.where(ended_by.scalar_subquery() != ClaimEnd.ASKED)
     if page.after is not None:
         query = query.where(page.follows(number, page.after))
-    return session.scalars(page.read(query, number)).all()
+    return page.read(query, number)
 
 
 def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> list[ListedRow]:
@@ -278,17 +358,23 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> l
     return [ListedRow(*row) for row in session.execute(query)]
 
 
-def build_event(row: ListedRow, now: datetime, timing: EventTiming | None = None) -> ListedEvent:
-    """Return an event as a list shows it at `now`."""
+def build_events(session: Session, rows: Sequence[ListedRow]) -> list[ListedEvent]:
+    """Return events as a list shows them now, with their durations."""
+    now = database_now(session)
+    timings = load_timings(session, rows, now)
+    return [_build_event(row, now, timings.get(row.event_id)) for row in rows]
+
+
+def _build_event(row: ListedRow, now: datetime, timing: EventTiming | None = None) -> ListedEvent:
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
     is_claimed = state is State.CLAIMED
-    key = EventKey(row.available_at, row.event_id, row.sequence_number or None)
+    key = Position(row.available_at, row.event_id, row.sequence_number or None)
     return ListedEvent(
         key=key,
         event_id=encode_id(Prefix.EVENT, row.event_id),
         recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
-        sequence_number=key.sequence_number,
+        sequence_number=row.sequence_number or None,
         status=STATUS_BY_STATE[state],
         type=row.type,
         project=envelope["project"],

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import NamedTuple
 
 from sqlalchemy import Subquery, func, select
 from sqlalchemy.orm import Session
@@ -25,18 +24,13 @@ from restante.reporting.events.event_conditions import (
     build_conditions,
     select_effective_state,
 )
+from restante.reporting.inboxes.inbox_events import Count
 from restante.reporting.search import event_search
+from restante.storage import search_steps
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
 
 _INDEXED_STATUSES = (Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
-
-
-class Count(NamedTuple):
-    """A number of events. If it is not exact, there may be more."""
-
-    number: int
-    is_exact: bool
 
 
 @dataclass(slots=True)
@@ -103,7 +97,7 @@ def _select_matches(
     candidates = event_search.select_candidates(tenant_id, filters)
     if candidates is None:
         candidates = _select_first_events(tenant_id, filters)
-    is_exact = count_rows(session, select(candidates)) <= event_search.SCAN_LIMIT
+    is_exact = count_rows(session, select(candidates)) <= search_steps.SCAN_LIMIT
     query = event_search.select_among(candidates, tenant_id, filters)
     return query.where(*build_conditions(filters, now)).order_by(None), is_exact
 
@@ -113,8 +107,8 @@ def _select_first_events(tenant_id: bytes, filters: EventFilter) -> Subquery:
         # An inbox has no index by time, so the database might read all of it to find a time range.
         filters = replace(filters, since=None, until=None)
     query = event_search.select_in_order(tenant_id, filters)
-    return query.limit(event_search.SCAN_LIMIT + 1).subquery()
+    return query.limit(search_steps.SCAN_LIMIT + 1).subquery()
 
 
 def _cap(number: int, *, is_exact: bool) -> Count:
-    return Count(number if is_exact else min(number, event_search.SCAN_LIMIT), is_exact)
+    return Count(number if is_exact else min(number, search_steps.SCAN_LIMIT), is_exact)

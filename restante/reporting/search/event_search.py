@@ -1,17 +1,17 @@
 """Search a tenant's events with filters.
 
-One step of a search examines the next `SCAN_LIMIT` events, newest first, and says how far it got.
-A search in one inbox has no such limit. Neither has a search for a correlation ID, a cause or an
-unfinished status that at most `SCAN_LIMIT` events have. Archived events are not searched.
+The search goes in steps, newest first (see `storage.search_steps`). One step is enough for a
+correlation ID, a cause or an unfinished status that at most `SCAN_LIMIT` events have. Archived
+events are not searched.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import replace
 from datetime import datetime
 
-from sqlalchemy import Subquery, select, union_all
+from sqlalchemy import ColumnElement, Subquery, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -33,48 +33,18 @@ from restante.models.inbox import (
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
-from restante.reporting.events.event_conditions import EventKey, build_conditions, get_table
-from restante.reporting.events.event_timing import load_timings
+from restante.reporting.events.event_conditions import build_conditions, get_table
 from restante.reporting.inboxes.inbox_events import (
     INBOX_COLUMNS,
     SCHEDULED_COLUMNS,
     ListedEvent,
     ListedRow,
-    build_event,
+    build_events,
 )
-from restante.storage import pagination
+from restante.storage import search_steps
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
-
-SCAN_LIMIT = 5_000
-"""The number of events that one step of a search examines."""
-
-
-@dataclass(frozen=True, slots=True)
-class Matches:
-    """The result of one step of a search.
-
-    Attributes:
-        resume_after: Where the next step starts, or None if there are no more events.
-        reached_limit: The step ended because it had examined as many events as it may.
-    """
-
-    keys: list[EventKey]
-    resume_after: EventKey | None = None
-    reached_limit: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class EventPage:
-    """A page of events.
-
-    Attributes:
-        searched_to: The time that the search reached, if a limit ended the page early.
-    """
-
-    events: list[ListedEvent]
-    next_page_token: str | None = None
-    searched_to: datetime | None = None
+from restante.storage.search_steps import Position, Resume, Scan, SearchPage
 
 
 def list_tenant_events(
@@ -84,50 +54,52 @@ def list_tenant_events(
     *,
     limit: int,
     token: str | None = None,
-) -> EventPage:
-    """Return a page of the matching events, newest first, or soonest first if they are scheduled.
+    resume: Resume | None = None,
+) -> SearchPage[ListedEvent]:
+    """Take one step of a search, and return the page's matches so far.
+
+    They are newest first, or soonest first if they are scheduled. The arguments are those of
+    `search_steps.search_page`.
 
     Raises:
-        PageTokenInvalid: The token does not belong to this list.
+        PageTokenInvalid: A token does not belong to this list.
     """
-    after = decode_position(session, admin, filters, token)
-    found = search_matches(session, admin, filters, limit=limit, after=after)
-    return EventPage(
-        load_events(session, filters, found.keys),
-        encode_position(session, admin, filters, found.resume_after),
-        found.resume_after.available_at if found.resume_after and found.reached_limit else None,
+    scan = build_scan(session, admin, filters)
+    page = search_steps.search_page(session, scan, limit=limit, token=token, resume=resume)
+    return page.load(lambda matches: load_events(session, filters, matches))
+
+
+def build_scan(session: Session, admin: AdminCaller, filters: EventFilter) -> Scan:
+    """Return the scan that lists the tenant's events with this filter."""
+    admin.require(Permission.EVENTS_READ)
+    tenant_id, table = admin.tenant_id, get_table(filters)
+    conditions = build_conditions(filters, database_now(session))
+    is_by_number = filters.recipient_id is not None and table is InboxEvent.__table__
+    scope = filters
+    if is_by_number:
+        # An inbox has no index by time, so a time range must not decide where a step ends.
+        scope = replace(filters, since=None, until=None)
+        conditions += _build_time_range(filters, table.c.available_at)
+    candidates = select_candidates(tenant_id, filters)
+    rows, is_short = select_in_order(tenant_id, scope), False
+    if (
+        candidates is not None
+        and count_rows(session, select(candidates)) <= search_steps.SCAN_LIMIT
+    ):
+        rows, is_short = select_among(candidates, tenant_id, scope), True
+    return Scan(
+        list_key=("events", tenant_id.hex(), filters.page_key),
+        rows=rows,
+        rows_by_id=_select_by_id(tenant_id, scope),
+        conditions=conditions,
+        order=("extra",) if is_by_number else ("at", "id"),
+        descending=table is InboxEvent.__table__,
+        is_short=is_short,
     )
 
 
-def search_matches(
-    session: Session,
-    admin: AdminCaller,
-    filters: EventFilter,
-    *,
-    limit: int,
-    after: EventKey | None,
-) -> Matches:
-    """Return the keys of up to `limit` matching events that follow `after`."""
-    admin.require(Permission.EVENTS_READ)
-    tenant_id, last = admin.tenant_id, None
-    candidates = select_candidates(tenant_id, filters)
-    conditions = build_conditions(filters, database_now(session))
-    if candidates is not None and count_rows(session, select(candidates)) <= SCAN_LIMIT:
-        query = select_among(candidates, tenant_id, filters, after)
-    else:
-        query = select_in_order(tenant_id, filters, after)
-        if conditions and filters.recipient_id is None:
-            query, last = limit_to_step(session, query, filters)
-    keys = [EventKey(*row) for row in session.execute(query.where(*conditions).limit(limit + 1))]
-    if len(keys) > limit:
-        return Matches(keys[:limit], keys[limit - 1])
-    return Matches(keys, last, reached_limit=last is not None)
-
-
-def select_in_order(
-    tenant_id: bytes, filters: EventFilter, after: EventKey | None = None, *, by_id: bool = False
-) -> AnySelect:
-    """Select the `EventKey` of each event after `after`, in the filter's inbox and time range.
+def select_in_order(tenant_id: bytes, filters: EventFilter, *, by_id: bool = False) -> AnySelect:
+    """Select the `Position` of each event in the filter's inbox and time range.
 
     The query follows an index. Scheduled events come soonest first, and all others newest first.
     With `by_id`, the caller joins it to a list of event IDs, and the database sorts those events.
@@ -143,57 +115,41 @@ def select_in_order(
     query = query.where(in_scope.is_(True) if by_id else in_scope)
     if table is ScheduledEvent.__table__:
         query = query.where(at.is_not(None)).order_by(at, event.event_id)
-        if after is not None:
-            is_later = (at > after.available_at) | (event.event_id > after.event_id)
-            query = query.where(at >= after.available_at, is_later)
     elif filters.recipient_id is None:
         query = query.order_by(at.desc(), event.event_id.desc())
-        if after is not None:
-            is_older = (at < after.available_at) | (event.event_id < after.event_id)
-            query = query.where(at <= after.available_at, is_older)
     else:
         index, number = "PRIMARY", event.sequence_number
         query = query.add_columns(number).order_by(number.desc())
-        if after is not None:
-            query = query.where(number < after.sequence_number)
     if filters.recipient_id is not None:
         query = query.where((event.tenant_id == tenant_id).is_(True))
-    if filters.since is not None:
-        query = query.where(at >= filters.since)
-    if filters.until is not None:
-        query = query.where(at < filters.until)
+    query = query.where(*_build_time_range(filters, at))
     return query.with_hint(table, f"FORCE INDEX ({index})", "mysql")
 
 
-def limit_to_step(
-    session: Session, query: AnySelect, filters: EventFilter
-) -> tuple[AnySelect, EventKey | None]:
-    """Restrict a tenant-wide query of `select_in_order` to its first `SCAN_LIMIT` events.
-
-    Returns:
-        The query, and the key of its last event, or None if no event follows.
-    """
-    edge = session.execute(query.offset(SCAN_LIMIT - 1).limit(2)).all()
-    if len(edge) < 2:
-        return query, None
-    (at, event_id), last = query.selected_columns, EventKey(*edge[0])
-    if get_table(filters) is ScheduledEvent.__table__:
-        is_within = (at < last.available_at) | (event_id <= last.event_id)
-        return query.where(at <= last.available_at, is_within), last
-    is_within = (at > last.available_at) | (event_id >= last.event_id)
-    return query.where(at >= last.available_at, is_within), last
+def _build_time_range(
+    filters: EventFilter, at: ColumnElement[datetime]
+) -> list[ColumnElement[bool]]:
+    conditions = []
+    if filters.since is not None:
+        conditions.append(at >= filters.since)
+    if filters.until is not None:
+        conditions.append(at < filters.until)
+    return conditions
 
 
-def select_among(
-    candidates: Subquery, tenant_id: bytes, filters: EventFilter, after: EventKey | None = None
-) -> AnySelect:
-    """Select as `select_in_order` does, but read only the events whose IDs `candidates` lists."""
+def _select_by_id(tenant_id: bytes, filters: EventFilter) -> AnySelect:
     table = get_table(filters)
     index = "uq_restante_agent_inbox_event_id" if table is InboxEvent.__table__ else "PRIMARY"
+    query = select_in_order(tenant_id, filters, by_id=True)
+    return query.with_hint(table, f"FORCE INDEX ({index})", "mysql")
+
+
+def select_among(candidates: Subquery, tenant_id: bytes, filters: EventFilter) -> AnySelect:
+    """Select as `select_in_order` does, but read only the events whose IDs `candidates` lists."""
+    table = get_table(filters)
     return (
-        select_in_order(tenant_id, filters, after, by_id=True)
+        _select_by_id(tenant_id, filters)
         .join_from(candidates, table, table.c.event_id == candidates.c.event_id)
-        .with_hint(table, f"FORCE INDEX ({index})", "mysql")
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         .distinct()
     )
@@ -204,12 +160,13 @@ def select_candidates(tenant_id: bytes, filters: EventFilter) -> Subquery | None
 
     A result of more than `SCAN_LIMIT` IDs may be incomplete.
     """
+    limit = search_steps.SCAN_LIMIT + 1
     parts: list[AnySelect]
     if filters.correlation_id:
         key = {"tenant_id": tenant_id, "correlation_hash": hash_key(filters.correlation_id)}
         correlated = select(EventCorrelation.event_id).filter_by(**key)
         # A delivery report or a rerouted event repeats the correlation ID of its original.
-        family = select(correlated.limit(SCAN_LIMIT + 1).subquery()).cte(recursive=True)
+        family = select(correlated.limit(limit).subquery()).cte(recursive=True)
         copies = select(EventCopy.event_id).where(EventCopy.original_id == family.c.event_id)
         parts = [select(family.union(copies))]
     elif filters.failure_signature or filters.status is Status.QUARANTINED:
@@ -235,51 +192,21 @@ def select_candidates(tenant_id: bytes, filters: EventFilter) -> Subquery | None
             parts = [part.where(Inbox.recipient_id == filters.recipient_id) for part in parts]
     else:
         return None
-    return union_all(*(select(part.limit(SCAN_LIMIT + 1).subquery()) for part in parts)).subquery()
-
-
-def encode_position(
-    session: Session, admin: AdminCaller, filters: EventFilter, key: EventKey | None
-) -> str | None:
-    """Return the token of the page that follows `key`, or None if `key` is None."""
-    if key is None:
-        return None
-    return pagination.encode(session, _list_key(admin, filters), list(key))
-
-
-def decode_position(
-    session: Session, admin: AdminCaller, filters: EventFilter, token: str | None
-) -> EventKey | None:
-    """Return the position in a page token, or raise PageTokenInvalid."""
-    position = pagination.decode(session, _list_key(admin, filters), token)
-    if position is None:
-        return None
-    at, event_id, number = position
-    return EventKey(datetime.fromisoformat(at), bytes.fromhex(event_id), number)
-
-
-def _list_key(admin: AdminCaller, filters: EventFilter) -> tuple[str, ...]:
-    return "events", admin.tenant_id.hex(), filters.page_key
+    return union_all(*(select(part.limit(limit).subquery()) for part in parts)).subquery()
 
 
 def load_events(
-    session: Session, filters: EventFilter, keys: Sequence[EventKey]
+    session: Session, filters: EventFilter, keys: Sequence[Position]
 ) -> list[ListedEvent]:
-    """Load the events that `search_matches` has found, leaving out those that have moved since."""
+    """Load the events that a search has found, leaving out those that have moved since."""
     if not keys:
         return []
     table, query = InboxEvent.__table__, _EVENTS
     if filters.status is Status.SCHEDULED:
         table, query = ScheduledEvent.__table__, select(*SCHEDULED_COLUMNS)
-    listed = table.c.event_id.in_([key.event_id for key in keys])
+    listed = table.c.event_id.in_([key.id for key in keys])
     rows = {row.event_id: ListedRow(*row) for row in session.execute(query.where(listed))}
-    now = database_now(session)
-    timings = load_timings(session, list(rows.values()), now)
-    return [
-        build_event(row, now, timings.get(row.event_id))
-        for key in keys
-        if (row := rows.get(key.event_id))
-    ]
+    return build_events(session, [rows[key.id] for key in keys if key.id in rows])
 
 
 _EVENTS = join_content(select_by_event_id(*INBOX_COLUMNS))

@@ -25,11 +25,13 @@ from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload, ScheduledEvent
 from restante.permissions.roles import Permission
-from restante.reporting.events.event_conditions import EventKey
 from restante.reporting.events.event_detail import redact_payload
+from restante.reporting.inboxes.inbox_events import ListedEvent
 from restante.reporting.search import event_search
 from restante.reporting.search.payload_query import PayloadQuery
+from restante.storage import search_steps
 from restante.storage.clock import database_now
+from restante.storage.search_steps import Position, Progress, Scan, SearchPage, Step
 from restante.storage.transaction import Database
 
 MAX_EVENTS = 5_000
@@ -45,14 +47,12 @@ class PayloadResults:
 
     Attributes:
         payloads: The redacted payloads of the page's events, by event id.
-        searched: The number of events that were examined.
-        without_payload: How many of them no longer have a payload.
+        without_payload: How many of the examined events no longer have a payload.
         is_redacted: Redaction rules apply to the member.
     """
 
-    page: event_search.EventPage
+    page: SearchPage[ListedEvent]
     payloads: dict[bytes, bytes]
-    searched: int
     without_payload: int
     is_redacted: bool
 
@@ -61,7 +61,7 @@ def read_payloads(
     database: Database,
     admin: AdminCaller,
     filters: EventFilter,
-    page: event_search.EventPage,
+    page: SearchPage[ListedEvent],
     *,
     max_bytes: int,
 ) -> dict[bytes, bytes]:
@@ -70,10 +70,8 @@ def read_payloads(
     `page` must come from `list_tenant_events` for the same administrator and filter.
     """
     admin.require(Permission.EVENTS_READ)
-    loaded = _iter_payloads(database, admin, filters, [event.key for event in page.events])
-    payloads = {
-        key.event_id: payload.read(max_bytes)[:max_bytes] for key, payload in loaded if payload
-    }
+    loaded = _iter_payloads(database, admin, filters, [event.key for event in page.items])
+    payloads = {key.id: payload.read(max_bytes)[:max_bytes] for key, payload in loaded if payload}
     database.run(lambda session: _audit_reads(session, admin, payloads))
     return payloads
 
@@ -95,26 +93,25 @@ def search_payloads(
     Raises:
         PageTokenInvalid: The token does not belong to this filter.
     """
-    after = database.run(
-        lambda session: event_search.decode_position(session, admin, filters, token)
-    )
-    found = database.run(
-        lambda session: event_search.search_matches(
-            session, admin, filters, limit=MAX_EVENTS, after=after
-        )
-    )
-    keys: list[EventKey] = []
+
+    def find_events(session: Session) -> tuple[Scan, Step]:
+        scan = event_search.build_scan(session, admin, filters)
+        after = search_steps.decode_position(session, scan.list_key, token)
+        return scan, search_steps.read_step(session, scan, after=after, limit=MAX_EVENTS)
+
+    scan, found = database.run(find_events)
+    keys: list[Position] = []
     payloads: dict[bytes, bytes] = {}
     searched = without_payload = 0
     resume_after = found.resume_after
-    for key, payload in _iter_payloads(database, admin, filters, found.keys):
+    for key, payload in _iter_payloads(database, admin, filters, found.matches):
         searched += 1
         if payload is None:
             without_payload += 1
         elif visible := query.match(payload):
             keys.append(key)
-            payloads[key.event_id] = visible
-        if (len(keys) == limit or query.cost >= MAX_BYTES) and searched < len(found.keys):
+            payloads[key.id] = visible
+        if (len(keys) == limit or query.cost >= MAX_BYTES) and searched < len(found.matches):
             resume_after = key
             break
 
@@ -123,20 +120,20 @@ def search_payloads(
         reason = f"Events searched: {searched:,}. Matches: {len(keys)}."
         admin.record(session, Action.PAYLOAD_SEARCH, target or None, reason=reason)
         _audit_reads(session, admin, payloads)
-        page = event_search.EventPage(
+        page = SearchPage(
             event_search.load_events(session, filters, keys),
-            event_search.encode_position(session, admin, filters, resume_after),
-            None if resume_after is None else resume_after.available_at,
+            search_steps.encode_position(session, scan.list_key, resume_after),
+            Progress(searched=searched, searched_to=resume_after.at if resume_after else None),
         )
         is_redacted = bool(load_redacted_paths(session, admin))
-        return PayloadResults(page, payloads, searched, without_payload, is_redacted)
+        return PayloadResults(page, payloads, without_payload, is_redacted)
 
     return database.run(audit_and_list)
 
 
 def _iter_payloads(
-    database: Database, admin: AdminCaller, filters: EventFilter, keys: Sequence[EventKey]
-) -> Iterator[tuple[EventKey, RedactedJson | None]]:
+    database: Database, admin: AdminCaller, filters: EventFilter, keys: Sequence[Position]
+) -> Iterator[tuple[Position, RedactedJson | None]]:
     """Yield each key with its payload, or with None if the event no longer has one."""
     while keys:
         batch = database.run(partial(_load_batch, admin, filters, keys[:BATCH_SIZE]))
@@ -145,8 +142,8 @@ def _iter_payloads(
 
 
 def _load_batch(
-    admin: AdminCaller, filters: EventFilter, keys: Sequence[EventKey], session: Session
-) -> list[tuple[EventKey, RedactedJson | None]]:
+    admin: AdminCaller, filters: EventFilter, keys: Sequence[Position], session: Session
+) -> list[tuple[Position, RedactedJson | None]]:
     """Return the leading keys whose payloads fit into one page, with those payloads."""
     if filters.status is Status.SCHEDULED:
         table = ScheduledEvent.__table__
@@ -162,16 +159,16 @@ def _load_batch(
         stored = func.coalesce(EventContent.payload, kept.scalar_subquery()).label("payload")
         contents = join_content(select_by_event_id(table.c.event_id, EventContent.envelope, stored))
     rules = load_redacted_paths(session, admin)
-    rows = session.execute(sizes.where(table.c.event_id.in_([key.event_id for key in keys])))
+    rows = session.execute(sizes.where(table.c.event_id.in_([key.id for key in keys])))
     size_by_id = {row.event_id: row.payload_bytes for row in rows}
-    keys = fit_page(keys, lambda key: size_by_id.get(key.event_id, 0))
-    listed = table.c.event_id.in_([key.event_id for key in keys])
+    keys = fit_page(keys, lambda key: size_by_id.get(key.id, 0))
+    listed = table.c.event_id.in_([key.id for key in keys])
     payloads = {
         row.event_id: redact_payload(row.payload, row.envelope, rules)
         for row in session.execute(contents.where(listed))
         if row.payload not in (None, b"null")  # Erasing a scheduled event leaves a JSON null.
     }
-    return [(key, payloads.get(key.event_id)) for key in keys]
+    return [(key, payloads.get(key.id)) for key in keys]
 
 
 def _audit_reads(session: Session, admin: AdminCaller, payloads: dict[bytes, bytes]) -> None:

@@ -1,4 +1,4 @@
-"""Find event titles, types, senders, correlation IDs and ordering keys by a part of their text."""
+"""Find event titles, types, senders, correlation IDs, ordering keys and errors by a part of them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import String, cast, select
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
@@ -16,28 +16,101 @@ from restante.inbox.events.publication import hash_key
 from restante.inbox.events.rows import join_content
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
-from restante.models.inbox import EventContent, EventCorrelation, InboxEvent, ScheduledEvent
+from restante.models.inbox import (
+    EventContent,
+    EventCorrelation,
+    EventFailure,
+    InboxEvent,
+    ScheduledEvent,
+)
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.reporting.events.event_conditions import EventKey
-from restante.reporting.search.event_search import limit_to_step, select_in_order
+from restante.reporting.search.event_search import build_scan, select_in_order
+from restante.storage import pagination, search_steps
+from restante.storage.search_steps import (
+    Position,
+    Progress,
+    Resume,
+    parse_position,
+    serialize_position,
+)
 from restante.storage.text import contains_text
 
 SUGGESTION_SCAN_LIMIT = 500
 """The number of newest events whose types and senders a filter suggests."""
+_FIELDS = ("type", "sender", "correlation_id", "ordering_key")
+_FILTERS = (EventFilter(), EventFilter(status=Status.SCHEDULED))
 
 
 class EventValues(NamedTuple):
-    """The values that a search found.
+    """The values that a search has found so far.
 
     Attributes:
         by_field: The matches for `type`, `sender`, `correlation_id` and `ordering_key`.
         titles: The matching titles by public event id, newest first, and then the scheduled ones.
-        scanned_to: The oldest event that was searched, or None if there are no older ones.
+        failed_ids: For each cause of failure that matches, the id of one of its events.
+        next_token: Leads to the events that have not been searched, if there are any.
+        has_new_values: The last step has found something.
     """
 
     by_field: dict[str, list[str]]
     titles: dict[str, str]
-    scanned_to: EventKey | None
+    failed_ids: list[bytes]
+    next_token: str | None
+    progress: Progress
+    has_new_values: bool
+
+
+class _Collector:
+    """Collects the values that contain a text, and the first event that has each of them."""
+
+    def __init__(self, session: Session, text: str, max_titles: int) -> None:
+        self._session, self._text, self._max_titles = session, text, max_titles
+        self.values = {field: set[str]() for field in _FIELDS}
+        self.titles: dict[str, str] = {}
+        self.failed_ids: dict[str, bytes] = {}
+        self.event_ids: set[bytes] = set()
+
+    def search(self, events: AnySelect, filters: EventFilter) -> None:
+        """Search the events that a query of the filter's scan selects."""
+        if filters.status is Status.SCHEDULED:
+            self._search_envelopes(events, ScheduledEvent.sender, ScheduledEvent.envelope)
+        else:
+            self._search_envelopes(join_content(events), InboxEvent.sender, EventContent.envelope)
+            self._search_errors(events)
+
+    def _search_envelopes(
+        self,
+        events: AnySelect,
+        sender: QueryableAttribute[str],
+        envelope: QueryableAttribute[bytes],
+    ) -> None:
+        may_match = contains_text(cast(envelope, String), orjson.dumps(self._text)[1:-1].decode())
+        for row in self._session.execute(events.add_columns(sender, envelope).where(may_match)):
+            fields = orjson.loads(row.envelope) | {"sender": row.sender}
+            for field, found in self.values.items():
+                if fields[field] not in found and self._matches(fields[field]):
+                    found.add(fields[field])
+                    self.event_ids.add(row.event_id)
+            if len(self.titles) < self._max_titles and self._matches(fields.get("title")):
+                self.titles[encode_id(Prefix.EVENT, row.event_id)] = fields["title"]
+                self.event_ids.add(row.event_id)
+
+    def _search_errors(self, events: AnySelect) -> None:
+        failure = EventFailure
+        query = (
+            events.add_columns(failure.failure_signature)
+            .join(failure, failure.event_id == InboxEvent.event_id)
+            .where(
+                contains_text(failure.code, self._text) | contains_text(failure.message, self._text)
+            )
+            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        )
+        for row in self._session.execute(query):
+            self.event_ids.add(self.failed_ids.setdefault(row.failure_signature, row.event_id))
+
+    def _matches(self, value: str | None) -> bool:
+        return value is not None and self._text.casefold() in value.casefold()
 
 
 def list_recent_terms(session: Session, admin: AdminCaller, *, limit: int) -> dict[str, list[str]]:
@@ -64,37 +137,54 @@ def load_event_values(
     text: str,
     *,
     limit: int,
-    after: EventKey | None = None,
+    token: str | None = None,
+    resume: Resume | None = None,
 ) -> EventValues:
-    """Return up to `limit` matching values for each envelope field, ignoring case.
+    """Take one step of a search, and return up to `limit` matching values for each envelope field.
 
-    It searches one step of events that follow `after`, and the scheduled events that are due next.
-    A complete correlation ID is found however old its events are.
+    A step examines the next events of the history, and the next scheduled events. The page is full
+    once `limit` events have had a new value. Case is ignored. A complete correlation ID is found
+    at once, however old its events are. The other arguments are those of `search_steps.search_page`.
+
+    Raises:
+        PageTokenInvalid: A token does not belong to this search.
     """
-    admin.require(Permission.EVENTS_READ)
-    tenant_id, later = admin.tenant_id, EventFilter(status=Status.SCHEDULED)
-    newest = select_in_order(tenant_id, EventFilter(), after)
-    newest, scanned_to = limit_to_step(session, newest, EventFilter())
-    scheduled, _ = limit_to_step(session, select_in_order(tenant_id, later), later)
-    escaped = orjson.dumps(text)[1:-1].decode()
-    values = {field: set[str]() for field in ("type", "sender", "correlation_id", "ordering_key")}
-    titles: dict[str, str] = {}
+    scans = [build_scan(session, admin, filters) for filters in _FILTERS]
     max_titles = 0 if load_redacted_paths(session, admin) else limit  # Any rule hides titles.
-    for query, sender, envelope in (
-        (join_content(newest), InboxEvent.sender, EventContent.envelope),
-        (scheduled, ScheduledEvent.sender, ScheduledEvent.envelope),
-    ):
-        may_match = contains_text(cast(envelope, String), escaped)
-        for row in session.execute(query.add_columns(sender, envelope).where(may_match)):
-            fields = orjson.loads(row.envelope) | {"sender": row.sender}
-            for field, found in values.items():
-                found.add(fields[field] or "")
-            if len(titles) < max_titles and rank_matches(text, [fields.get("title") or ""]):
-                titles[encode_id(Prefix.EVENT, row.event_id)] = fields["title"]
+    found = _Collector(session, text, max_titles)
+    # A page token is the token of a search that has not found anything yet.
+    list_key = ("event values", admin.tenant_id.hex(), text)
+    state = pagination.decode(session, list_key, resume.token if resume else token)
+    known_ids, searched, positions = state or ([], 0, [None, None])
+    known = {bytes.fromhex(event_id) for event_id in known_ids}
+    ends: list[Position | None] = []
+    for filters, scan, after in zip(_FILTERS, scans, map(parse_position, positions), strict=True):
+        if known:
+            found.search(scan.select_by_ids(known), filters)
+        end = None
+        if state is None or after is not None:
+            events, end = scan.limit_to_step(session, after)
+            found.search(events, filters)
+        ends.append(end)
     exact = select(EventCorrelation.event_id).filter_by(
-        tenant_id=tenant_id, correlation_hash=hash_key(text)
+        tenant_id=admin.tenant_id, correlation_hash=hash_key(text)
     )
     if session.scalar(exact.limit(1)) is not None:
-        values["correlation_id"].add(text)
-    ranked = {field: rank_matches(text, found)[:limit] for field, found in values.items()}
-    return EventValues(ranked, titles, scanned_to)
+        found.values["correlation_id"].add(text)
+
+    next_token, progress = None, Progress()
+    if end := ends[0] or ends[1]:
+        positions = [serialize_position(each) for each in ends]
+        next_token = pagination.encode(session, list_key, [[], 0, positions])
+        if len(found.event_ids) < limit:
+            searched += search_steps.SCAN_LIMIT
+            state = [sorted(found.event_ids), searched, positions]
+            progress = Progress(pagination.encode(session, list_key, state), searched, end.at)
+    return EventValues(
+        {field: rank_matches(text, values)[:limit] for field, values in found.values.items()},
+        found.titles,
+        list(found.failed_ids.values())[:limit],
+        next_token,
+        progress,
+        has_new_values=found.event_ids != known,
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting.search import event_search
+from restante.storage import search_steps
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.pages import row_event_ids
 from tests.blueprints.console.support.resources import seed_resources
@@ -92,13 +92,13 @@ def find_older_url(browser: Browser) -> str:
 def test_search_says_how_far_it_looked_and_continues(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", 2)
     (event,) = bob.publish(alice, correlation_id="checkout-7707-eu")
     for _ in range(2):
         bob.publish(alice)
     browser = signed_in(world)
     assert search(browser, "7707") == {}
-    assert "of 5,000 events, back to" in browser.page.text
+    assert "Searched 2 events, back to" in browser.page.text
     browser.get(find_older_url(browser))
     assert browser.page.one("main").one("li").text == "checkout-7707-eu"
     assert "Search older events" not in browser.page.text

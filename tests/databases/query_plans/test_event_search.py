@@ -1,4 +1,4 @@
-"""A search reads one step of events, unless an index lists its matches or it is in one inbox."""
+"""A search reads one step of events, unless an index lists its matches."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.reporting.inboxes import inbox_changes
-from restante.reporting.search import event_search
 from restante.reporting.search.event_counts import count_events
 from restante.reporting.search.event_search import list_tenant_events
 from restante.reporting.search.id_search import complete_event_id
 from restante.reporting.search.search_terms import load_event_values
+from restante.storage import search_steps
 from restante.storage.clock import database_now
+from restante.storage.search_steps import Resume
 from tests.support.databases.large_inbox import Amounts, fill
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of
@@ -39,7 +40,7 @@ EVENTS = 8_000
 
 
 def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_search, "SCAN_LIMIT", STEP)
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", STEP)
     set_rules(database, max_pending=1_000_000)
     inbox = make_tenant(database).agent()
     p, q = (inbox.tenant.projects[slug].id for slug in "pq")
@@ -75,11 +76,11 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
         ({"sender_id": "none"}, 0, STEP_ROWS),
         ({"project_id": q}, 0, STEP_ROWS),
         ({"recipient_id": inbox.id}, PAGE, PAGE_ROWS),
-        ({"recipient_id": inbox.id, "type": "rare"}, PAGE, PAGE_ROWS + EVENTS),
+        ({"recipient_id": inbox.id, "type": "rare"}, 0, STEP_ROWS),
         ({"status": Status.COMPLETED}, 0, STEP_ROWS),
         ({"status": Status.PENDING}, PAGE, STEP_ROWS),
         ({"status": Status.PENDING, "only_retries": True}, 0, STEP_ROWS),
-        ({"recipient_id": inbox.id, "until": later}, PAGE, PAGE_ROWS + EVENTS),
+        ({"recipient_id": inbox.id, "until": later}, 0, STEP_ROWS),
         ({"status": Status.CLAIMED}, 0, PAGE_ROWS),
         ({"status": Status.QUARANTINED}, 0, PAGE_ROWS),
         ({"status": Status.SCHEDULED}, PAGE, PAGE_ROWS),
@@ -91,10 +92,25 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
             filters=EventFilter(**filters),
             limit=PAGE,
         )
-        assert len(inbox.run(search).events) == count, filters
+        page = inbox.run(search)
+        assert len(page.items) == count, filters
         assert cost_of(database, search).rows <= budget, filters
+        if page.progress.searched_to and page.progress.token:
+            step = partial(search, resume=Resume(page.progress.token))
+            assert cost_of(database, step).rows <= budget, filters
         counts = partial(count_events, admin=administrator, filters=EventFilter(**filters))
         assert cost_of(database, counts).rows <= COUNT_ROWS, filters
+    for recipient_id in (None, inbox.id):
+        rare_events = EventFilter(type="rare", recipient_id=recipient_id)
+        search = partial(
+            list_tenant_events, admin=administrator, filters=rare_events, limit=2 * PAGE
+        )
+        page = inbox.run(search)
+        while page.progress.searched_to:
+            page = inbox.run(partial(search, resume=Resume(str(page.progress.token))))
+        poll = partial(search, resume=Resume(str(page.progress.token), is_poll=True))
+        assert len(inbox.run(poll).items) == len(page.items) == PAGE
+        assert cost_of(database, poll).rows <= STEP_ROWS
     others: dict[str, Callable[[Session], Any]] = {
         "values": lambda s: load_event_values(s, administrator, "t", limit=10),
         "short id": lambda s: complete_event_id(s, administrator, "0" * 12, limit=10),

@@ -18,9 +18,11 @@ from restante.lifecycle import Status
 from restante.models.inbox import ArchivedEvent
 from restante.models.members import Role
 from restante.operations.restore import restore_inboxes
+from restante.reporting.inboxes.inbox_events import Count
 from restante.reporting.search import event_search
-from restante.reporting.search.event_counts import Count, count_events
+from restante.reporting.search.event_counts import count_events
 from restante.reporting.search.search_terms import load_event_values
+from restante.storage import search_steps
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
@@ -37,8 +39,8 @@ def find(inbox: AgentInbox, **filters: Any) -> list[bytes | None]:
                 s, administrator, EventFilter(**filters), limit=7, token=token
             )
         )
-        found += [decode_id(Prefix.EVENT, event.event_id) for event in page.events]
-        if (token := page.next_page_token) is None:
+        found += [decode_id(Prefix.EVENT, event.event_id) for event in page.items]
+        if (token := page.next_token) is None:
             return found
 
 
@@ -47,7 +49,7 @@ def find(inbox: AgentInbox, **filters: Any) -> list[bytes | None]:
 def test_steps_list_each_match_once(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, scan_limit: int, status: Status | None
 ) -> None:
-    monkeypatch.setattr(event_search, "SCAN_LIMIT", scan_limit)
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", scan_limit)
     delay: dict[str, Any] = {"delay_seconds": 3_600} if status is Status.SCHEDULED else {}
     rare: dict[str, Any] = {"type": "rare", "correlation_id": "C", "ordering_key": "K"}
     pair = [inbox.publication(**rare, **delay), inbox.publication(correlation_id="c", **delay)]
@@ -95,7 +97,7 @@ def test_counts_match_the_lists(inbox: AgentInbox, filters: dict[str, Any]) -> N
 def test_old_unfinished_events_are_counted_and_on_the_first_page(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", 2)
     statuses = (Status.QUARANTINED, Status.CLAIMED, Status.PENDING)
     expected = {status: inbox.publish().event_id for status in statuses}
     inbox.reject(inbox.take_one())
@@ -109,7 +111,7 @@ def test_old_unfinished_events_are_counted_and_on_the_first_page(
     for status, event_id in expected.items():
         assert counts.by_status[status] == Count(1, is_exact=True)
         page = inbox.run(partial(search, filters=EventFilter(status=status)))
-        assert ([event.key.event_id for event in page.events], page.searched_to) == (
+        assert ([event.key.id for event in page.items], page.progress.searched_to) == (
             [event_id],
             None,
         )

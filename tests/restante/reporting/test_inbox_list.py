@@ -14,6 +14,7 @@ from restante.reporting.events.conversations import load_thread
 from restante.reporting.events.event_detail import inspect_event, read_payload
 from restante.reporting.inboxes import overviews
 from restante.reporting.inboxes.inbox_events import (
+    Count,
     ListedEvent,
     count_finished,
     list_events,
@@ -45,9 +46,9 @@ def events(
                 session, who, agent, status, limit=limit, token=token, newest_first=newest_first
             )
 
-        rows, token = inbox.run(page)
-        found += rows
-        if token is None:
+        listed = inbox.run(page)
+        found += listed.items
+        if (token := listed.next_token) is None:
             return found
 
 
@@ -186,6 +187,22 @@ def test_open_events_include_scheduled_ones_in_both_orders(inbox: AgentInbox) ->
     assert [row.event_id for row in events(inbox, None, newest_first=True)] == expected[::-1]
 
 
+@pytest.mark.parametrize("newest_first", [True, False])
+def test_long_queue_is_listed_in_order_across_projects_and_priorities(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, *, newest_first: bool
+) -> None:
+    monkeypatch.setattr("restante.storage.search_steps.SCAN_LIMIT", 2)
+    expected = [
+        inbox.publish(project=project, priority=priority).event_id
+        for priority in (0, 5, 0, 1)
+        for project in "pq"
+    ]
+    inbox.release(inbox.take_one(), delay=600)
+    inbox.take_one()
+    found = [row.key.id for row in events(inbox, None, newest_first=newest_first)]
+    assert found == (expected[::-1] if newest_first else expected)
+
+
 def test_counts_of_finished_events_match_the_lists(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,15 +213,15 @@ def test_counts_of_finished_events_match_the_lists(
         inbox.cancel(inbox.publish(delay_seconds=delay).event_id)
     who = operator_of(inbox.tenant.id)
 
-    def count() -> list[int]:
+    def count() -> list[Count]:
         found = inbox.run(
             lambda s: count_finished(s, read_inbox(s, who, inbox.agent.public_id).agent)
         )
         return list(found.values())
 
-    assert count() == [7, 4, 0]
+    assert count() == [(7, True), (4, True), (0, True)]
     for newest_first in (True, False):
         assert len(events(inbox, Status.CANCELLED, newest_first=newest_first)) == 4
         assert len(events(inbox, Status.COMPLETED, newest_first=newest_first)) == 7
     monkeypatch.setattr("restante.reporting.inboxes.inbox_events.INBOX_COUNT_CAP", 4)
-    assert count() == [5, 4, 0]
+    assert count() == [(4, False), (4, True), (0, True)]

@@ -31,17 +31,17 @@ def test_events_across_inboxes_are_paged_newest_first(inbox: AgentInbox) -> None
             return list_tenant_events(session, who, EventFilter(), limit=3, token=token)
 
         found = inbox.run(page)
-        seen += [item.sequence_number for item in found.events]
-        token = found.next_page_token
+        seen += [item.sequence_number for item in found.items]
+        token = found.next_token
         if token is None:
             break
     assert seen == [4, 4, 3, 3, 2, 2, 1, 1]
     assert len(ids) == 8
     narrow = EventFilter(recipient_id=inbox.id, type="t0", status=Status.PENDING)
     found = inbox.run(lambda s: list_tenant_events(s, who, narrow, limit=10))
-    assert [item.sequence_number for item in found.events] == [4, 1]
+    assert [item.sequence_number for item in found.items] == [4, 1]
     absent = EventFilter(recipient_id=bytes(16))
-    assert inbox.run(lambda s: list_tenant_events(s, who, absent, limit=10)).events == []
+    assert inbox.run(lambda s: list_tenant_events(s, who, absent, limit=10)).items == []
 
 
 def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:

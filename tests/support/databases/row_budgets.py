@@ -42,6 +42,7 @@ from restante.reporting.inboxes.overviews import (
 from restante.reporting.inboxes.queues import LONG_WAIT, SCAN_LIMIT, list_notable_queues
 from restante.reporting.inboxes.symptoms import list_symptoms
 from restante.reporting.stats.depths import measure_tenant
+from restante.storage import search_steps
 from restante.storage.clock import database_now
 from tests.support.databases.large_inbox import Large
 from tests.support.factories import AgentInbox, pass_time
@@ -184,11 +185,8 @@ def states(large: Large) -> Iterator[Guard]:
     yield Guard("finished events", counts, LOOK + 2 * INBOX_COUNT_CAP, sorts=True)
     for status in (None, *Status):
         work = partial(list_events, admin=who, agent=overview.agent, status=status, limit=25)
-        # Pending events are read and sorted. The newest completed event lies behind them.
-        scanned = {None: 2, Status.PENDING: 2, Status.COMPLETED: 1}.get(
-            status, 0
-        ) * large.amounts.pending
-        yield Guard(f"{status} events", work, 1_000 + scanned, sorts=True)
+        # The queue's entries are counted up to one step. The completed events take one step.
+        yield Guard(f"{status} events", work, 1_000 + 3 * search_steps.SCAN_LIMIT, sorts=True)
 
 
 def tables(large: Large) -> Iterator[Guard]:

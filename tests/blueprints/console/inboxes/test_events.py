@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting.search import event_search
+from restante.storage import search_steps
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.failures import ERROR, release_all
 from tests.blueprints.console.support.pages import row_event_ids
@@ -141,14 +141,14 @@ def test_pagination_is_stable_when_events_arrive(world: World, alice: Caller, bo
 def test_page_reports_when_scan_limit_is_reached(
     world: World, alice: Caller, bob: Caller, monkeypatch
 ) -> None:
-    monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", 2)
     (wanted,) = bob.publish(alice, type="a")
     for _ in range(3):
         bob.publish(alice, type="b")
     browser = signed_in(world)
-    assert list_event_ids(browser, "/events?type=a&recipient=alice") == [wanted["event_id"]]
+    assert list_event_ids(browser, "/events?type=a&recipient=alice") == []
     assert list_event_ids(browser, "/events?type=a") == []
-    assert "Searched 5,000 events, back to" in browser.page.text
+    assert "Searched 2 events, back to" in browser.page.text
     assert browser.page.one("nav", id="states").all("b")[0].text.endswith("+")
     assert "is a minimum" in browser.page.text
     (more,) = [a for a in browser.page.all("a") if a.text == "Search older events"]
