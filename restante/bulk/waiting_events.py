@@ -80,7 +80,7 @@ def select_waiting(
     search = _Search(admin.tenant_id, filters, event_ids, published_by)
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
     limit, found = MAX_JOB_EVENTS + 1, list[Any]()
-    if filters.status is not Status.PENDING:
+    if filters.includes_scheduled:
         found += islice(_scan_scheduled(database, search), limit)
     if filters.status is not Status.SCHEDULED:
         pending = islice(_scan_pending(database, search), limit - len(found))

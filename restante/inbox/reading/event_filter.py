@@ -70,7 +70,8 @@ CANCEL_FILTERS = FilterSet(
         "correlation_id": "Only events with exactly this correlation ID.",
         "ordering_key": "Only events with exactly this ordering key.",
         "status": "Only events with this status: pending or scheduled.",
-        "since": f"Only events that are due at this time or later. Give {_TIME_FORMATS}.",
+        "since": f"Only events that are due at this time or later. Give {_TIME_FORMATS}. It selects "
+        "scheduled events only together with the status scheduled.",
         "until": "Only events that are due before this time.",
     },
     statuses=(Status.PENDING, Status.SCHEDULED),
@@ -112,6 +113,11 @@ class EventFilter:
     def page_key(self) -> str:
         """Identifies the list in a page token. It has no times, because an age such as 1h moves."""
         return repr(replace(self, since=None, until=None))
+
+    @property
+    def includes_scheduled(self) -> bool:
+        """Whether scheduled events can match. All of them are due after `since`, however old they are."""
+        return self.status is Status.SCHEDULED or (self.status is None and self.since is None)
 
     def before(self, moment: datetime) -> EventFilter:
         """Return a copy whose time range ends at `moment` at the latest."""

@@ -142,6 +142,20 @@ def test_filter_selects_the_same_events_everywhere(surfaces: Surfaces) -> None:
             assert surfaces.count_rows("/events", {"status": "pending"} | filters) == count, row
 
 
+def test_since_selects_scheduled_events_only_with_their_status(surfaces: Surfaces) -> None:
+    agent = surfaces.cli.world.agent("acme", "carol", verbs("main"))
+    agent.publish(agent, delay_seconds=7 * 86_400)
+    recent = {"recipient": "carol", "since": "1h"}
+    assert surfaces.count_rows("/events", recent) == 0
+    assert "No events match" in surfaces.browser.page.text
+    agent.publish(agent)
+    agent.publish(agent)
+    for filters, count in ((recent, 2), (recent | {"status": "scheduled"}, 1)):
+        assert surfaces.count_in_dry_runs("events/cancel", filters) == [count] * 3
+        assert surfaces.count_rows("/events", filters) == count
+    assert surfaces.count_in_dry_runs("events/cancel", {"recipient": "carol"}) == [3] * 3
+
+
 def test_wrong_filter_starts_no_job(surfaces: Surfaces) -> None:
     browser = surfaces.browser
     for action in ALL:
