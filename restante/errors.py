@@ -139,15 +139,17 @@ class InsufficientScope(RestanteError):
     """The access token lacks a required scope.
 
     `scopes` lists all scopes known to be missing. The response has the first as `required_scope`.
+    `advice` is a remedy that needs no further scope.
     """
 
-    def __init__(self, *scopes: str) -> None:
+    def __init__(self, *scopes: str, advice: str | None = None) -> None:
         if len(scopes) > 1:
             missing, them = f"lacks the scopes {' and '.join(scopes)}", "them"
         else:
             missing, them = f"lacks the scope {scopes[0]}", "it"
+        ask = f"{advice} Otherwise, ask" if advice else "Ask"
         super().__init__(
-            f"The token {missing}. Ask an administrator to grant {them}. If you narrow the token "
+            f"The token {missing}. {ask} an administrator to grant {them}. If you narrow the token "
             f"with the scope parameter of /oauth/token, also list {them} there.",
             required_scope=scopes[0],
         )

@@ -26,7 +26,7 @@ from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, load_recipients
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import ScopeAction
+from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
 
 T = TypeVar("T")
 TurnErrors = list[tuple[str, int, engine_errors.RestanteError]]
@@ -59,19 +59,20 @@ def require_scopes(
     agent: Principal, *, settles: bool, memory: Collection[str], publish: Collection[str]
 ) -> None:
     """Raise InsufficientScope with every scope that the turn lacks. Projects are slugs."""
-    missing: dict[str, None] = {}
+    missing: dict[ProjectScope, None] = {}
     if settles and not agent.allowed_projects(ScopeAction.CLAIM):
         error = agent.build_action_error(ScopeAction.CLAIM)
-        if not error.scopes:
+        scope = parse_scope(error.scopes[0]) if error.scopes else None
+        if not isinstance(scope, ProjectScope):
             raise error
-        missing[error.scopes[0]] = None
+        missing[scope] = None
     for action, slugs in ((ScopeAction.MEMORY, memory), (ScopeAction.PUBLISH, publish)):
         covered = {project.slug for project in agent.allowed_projects(action)}
         missing |= dict.fromkeys(
-            f"agent:{slug}:{action}" for slug in sorted(slugs) if slug not in covered
+            ProjectScope(slug, action) for slug in sorted(slugs) if slug not in covered
         )
     if missing:
-        raise engine_errors.InsufficientScope(*missing)
+        raise agent.build_scope_error(*missing)
 
 
 def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:

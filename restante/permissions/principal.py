@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from restante.errors import InsufficientScope, RestanteError, ValidationFailed
@@ -66,6 +66,20 @@ class AnsweredByPeople(NoSingleScope):
 
 
 CLIENT_KINDS = (PrincipalKind.AGENT, PrincipalKind.SERVICE)
+
+
+def explain_lost_default(
+    default_project: str | None, missing: Iterable[ProjectScope], held: Collection[Scope]
+) -> str | None:
+    """Return the advice for a client that lacks a scope in its default project, but has it in others."""
+    actions = {scope.action for scope in missing if scope.project == default_project}
+    others = {s.project for s in held if isinstance(s, ProjectScope) and s.action in actions}
+    if not (slugs := sorted(others - {default_project})[:_MAX_SUGGESTED_SCOPES]):
+        return None
+    return (
+        f"A request that names no project uses the default project, {default_project}. Name one of "
+        f"these projects in the request: {', '.join(slugs)}."
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,4 +219,9 @@ class Principal:
             or ProjectScope(slug, action) in self.scopes
         ):
             return project
-        raise InsufficientScope(f"agent:{slug}:{action}")
+        raise self.build_scope_error(ProjectScope(slug, action))
+
+    def build_scope_error(self, *missing: ProjectScope) -> InsufficientScope:
+        """Return the error for scopes that the token lacks, with the remedy that suits them."""
+        advice = explain_lost_default(self.default_project, missing, self.scopes)
+        return InsufficientScope(*map(str, missing), advice=advice)

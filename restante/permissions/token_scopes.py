@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from restante.errors import RestanteError
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.auth import GRANTED
+from restante.permissions.principal import explain_lost_default
 from restante.permissions.scopes import (
     DEFAULT_PROJECT,
     ProjectScope,
@@ -18,6 +19,10 @@ from restante.permissions.scopes import (
 )
 
 MAX_SCOPES = 50
+_CHANGE_DEFAULT = (
+    "If the agent has moved to another project, change its default instead, with "
+    "`restante agent update --default-project`."
+)
 _NO_GRANTS = (
     "This client has no scope in any project. Ask an administrator to grant scopes with "
     "`restante agent grant` or `restante service grant`, or under Scopes in the console."
@@ -67,17 +72,15 @@ def explain_missing_grant(client: Client, requested: str, grants: Collection[Sco
     for scope in map(parse_scope, requested.split()):
         if not isinstance(scope, ProjectScope) or any(covers(grant, scope) for grant in grants):
             continue
-        advice = (
-            f"The scope {scope} is not granted to this client. Ask an administrator to run "
-            f"`restante {client.kind} grant {client.public_id} {scope}`."
-        )
+        problem = f"The scope {scope} is not granted to this client."
+        command = f"`restante {client.kind} grant {client.public_id} {scope}`"
+        advice = f"{problem} Ask an administrator to run {command}."
+        if instead := explain_lost_default(client.default_project, [scope], grants):
+            advice = f"{problem} {instead} Otherwise, ask an administrator to run {command}."
         if scope.project in known:
             return advice
-        if scope.project == client.default_project and client.kind is PrincipalKind.AGENT:
-            return (
-                f"{advice} If the agent has moved to another project, change its default instead, "
-                "with `restante agent update --default-project`."
-            )
+        if scope.project == client.default_project:
+            return f"{advice} {_CHANGE_DEFAULT}" if client.kind is PrincipalKind.AGENT else advice
     return None
 
 

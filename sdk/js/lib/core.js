@@ -217,7 +217,7 @@ export class ClientCore {
   /** Replace the server's advice, which is for callers who request their own tokens. */
   #explainMissingScope({ problem, requiredScope: scope }) {
     const kind = this.isAgent ? "agent" : "service";
-    let remedy = `Check the project's name, or ask an administrator to run \`restante ${kind} grant ${this.credentials.principalId} ${scope}\`.`;
+    let remedy = `Name a project in which this ${kind} has that permission, or ask an administrator to run \`restante ${kind} grant ${this.credentials.principalId} ${scope}\`.`;
     if (this.credentials.scope !== null) {
       remedy = "Add it to the client's scope option, or ask an administrator to grant it.";
     }

@@ -217,8 +217,8 @@ class ApiSession:
         else:
             kind = "agent" if self.is_agent else "service"
             remedy = (
-                f"Check the project's name, or ask an administrator to run `restante {kind} grant"
-                f" {credentials.principal_id} {scope}`."
+                f"Name a project in which this {kind} has that permission, or ask an administrator"
+                f" to run `restante {kind} grant {credentials.principal_id} {scope}`."
             )
             if isinstance(credentials, LoginCredentials):
                 remedy += " If the login is limited to other scopes, log in again."

@@ -75,7 +75,7 @@ def test_default_value_hides_only_a_missing_key(server: SdkServer) -> None:
     with account.client() as client:
         client.memory.put("null", None)
         assert client.memory.get("null", default=1).value is None
-        with pytest.raises(InsufficientScope, match="Check the project's name"):
+        with pytest.raises(InsufficientScope, match="Name a project in which this"):
             client.memory.get("key", default=1, project="misspelled")
     with account.client(agent_id=server.agent().client_id) as client, pytest.raises(NotFound):
         client.memory.get("key", default=1)
