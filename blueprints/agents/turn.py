@@ -27,9 +27,16 @@ from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers import publish as publishing
 from blueprints.producers import schemas as producer_schemas
 from restante.coordination import memory as agent_memory
-from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
+from restante.coordination.turn import (
+    Turn,
+    TurnErrors,
+    require_named_projects,
+    require_scopes,
+    take_turn,
+)
 from restante.errors import (
     InboxFull,
+    InsufficientScope,
     NotFound,
     PayloadTooLarge,
     RestanteError,
@@ -148,6 +155,16 @@ def _check_memory_keys(agent: Principal, writes: Sequence[MemoryWrite]) -> None:
         seen.add(target)
 
 
+def _list_omitted_projects(body: TurnRequest) -> list[str]:
+    """Return a JSON pointer for each memory write and publication that names no project."""
+    return [
+        f"/{part}/{index}/project"
+        for part in ("memory", "publish")
+        for index, item in enumerate(getattr(body, part) or ())
+        if item.project is None
+    ]
+
+
 def _build_turn(
     body: TurnRequest,
     agent: Principal,
@@ -253,6 +270,8 @@ _PUBLISHED_EXAMPLE = {
     description="Settles claimed events, writes to the agent's memory and publishes events in "
     "one transaction, called a turn. If any part fails, nothing changes and the error's "
     "`failures` field lists the failed parts. The token needs the scopes for every part.\n\n"
+    "If the turn settles an event outside your default project, every item of `memory` and "
+    "`publish` must name its `project`. Otherwise the response is 422.\n\n"
     "A turn with `memory` or `publish` requires an `Idempotency-Key`. A retry with the same key "
     "returns the original response, even after the lease has ended. With a new key, the turn "
     f"fails if it acknowledges a completed event.\n\n{_SIZE_RULE}",
@@ -282,23 +301,34 @@ _PUBLISHED_EXAMPLE = {
 def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse]:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""
     memory, publish = body.memory or [], body.publish or []
-    _check_memory_keys(call.principal, memory)
-    require_scopes(
-        call.principal,
-        settles=bool(body.ack or body.release or body.reject),
-        memory=[call.principal.resolve_project(write.project) for write in memory],
-        publish=[call.principal.resolve_project(message.project) for message in publish],
+    settlements = {p: settle.build_settlements(getattr(body, p) or ()) for p in _SETTLING_PARTS}
+    check_projects = partial(
+        require_named_projects,
+        agent=call.principal,
+        event_ids=[item.event_id for items in settlements.values() for item in items if item],
+        pointers=_list_omitted_projects(body),
     )
+    _check_memory_keys(call.principal, memory)
+    try:
+        require_scopes(
+            call.principal,
+            settles=bool(body.ack or body.release or body.reject),
+            memory=[call.principal.resolve_project(write.project) for write in memory],
+            publish=[call.principal.resolve_project(message.project) for message in publish],
+        )
+    except InsufficientScope:
+        run_as_caller(call, check_projects)  # The agent may not have meant its default project.
+        raise
     if (memory or publish) and idempotency_key(call.http_request) is None:
         raise ValidationFailed.at(
             "Idempotency-Key", "is required for a turn that writes memory or publishes events"
         )
     publications: list[Publication] = []
     types_checked = producer_schemas.precheck_types(publish)
-    settlements = {p: settle.build_settlements(getattr(body, p) or ()) for p in _SETTLING_PARTS}
     asks = {index: item.ask for index, item in enumerate(body.release or ()) if item.ask}
 
     def create(session: Session) -> dict[str, Any]:
+        check_projects(session)
         addresses = producer_schemas.list_addresses([*publish, *asks.values()], None)
         agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses)
         publications[:] = _build_publications(call, publish, agent_ids, types_checked=types_checked)

@@ -22,6 +22,7 @@ from restante.inbox.events.delays import delay_error
 from restante.inbox.events.publication import Publication, Published
 from restante.inbox.leasing import settle
 from restante.inbox.leasing.ask import ask_and_wait
+from restante.inbox.leasing.fence import load_own_events
 from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, load_recipients
@@ -73,6 +74,34 @@ def require_scopes(
         )
     if missing:
         raise agent.build_scope_error(*missing)
+
+
+def require_named_projects(
+    session: Session, agent: Principal, event_ids: Sequence[bytes], pointers: Sequence[str]
+) -> None:
+    """Reject a turn in which an omitted project could mean the default one or a settled event's.
+
+    Args:
+        session: The open transaction.
+        agent: The owner of the inbox.
+        event_ids: The events that the turn settles.
+        pointers: The JSON pointers of the projects that the turn's other parts omit.
+
+    Raises:
+        ValidationFailed: A project is omitted, and an event is outside the default project.
+    """
+    projects = agent.allowed_projects(ScopeAction.CLAIM)
+    others = {each.id: each.slug for each in projects if each.slug != agent.default_project}
+    if not (event_ids and pointers and others):
+        return
+    for event in load_own_events(session, agent, event_ids).values():
+        if slug := others.get(event.project_id):
+            detail = (
+                f"is required, because the turn settles an event in the project {slug}, and the "
+                f"default project is {agent.default_project}. Name the project that you mean."
+            )
+            errors = [{"pointer": pointer, "detail": detail} for pointer in pointers]
+            raise engine_errors.ValidationFailed(errors=errors)
 
 
 def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:

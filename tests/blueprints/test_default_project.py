@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 
 from restante.accounts.admin import AdminCaller
-from restante.accounts.grants import replace_grants
+from restante.accounts.grants import replace_grants, set_default_project
 from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS
+from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import TenantScope
+from tests.blueprints.support.problems import pointers
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.world import Caller, World, verbs
 
@@ -25,9 +27,13 @@ def shop(world: World, database: TestDatabase) -> None:
     world.tenant("shop", "main", "later")
 
 
-def regrant(world: World, agent: Caller, scopes: list[str]) -> Caller:
+def regrant(
+    world: World, agent: Caller, scopes: list[str], kind: PrincipalKind = PrincipalKind.AGENT
+) -> Caller:
     admin = AdminCaller(world.tenants["shop"], IN_PROCESS, scopes=frozenset(TenantScope))
-    world.state.database.run(lambda session: replace_grants(session, admin, agent.id, scopes))
+    world.state.database.run(
+        lambda session: replace_grants(session, admin, agent.id, scopes, kind=kind)
+    )
     return world.narrowed(agent, scopes)
 
 
@@ -75,6 +81,67 @@ def test_default_grants_no_access_and_does_not_move_after_a_revocation(world: Wo
     assert (refused.status_code, refused.json["required_scope"]) == (403, "agent:main:publish")
     assert agent.get("A/memory/~/k").json["required_scope"] == "agent:main:read"
     create(agent, "events", EVENT | {"project": "later"})
+
+
+@pytest.mark.parametrize("kind", [PrincipalKind.AGENT, PrincipalKind.SERVICE])
+def test_error_for_a_lost_default_project_says_to_name_a_project(
+    world: World, kind: PrincipalKind
+) -> None:
+    world.agent("shop", "worker", MAIN + LATER)
+    enroll = world.agent if kind is PrincipalKind.AGENT else world.service
+    caller = regrant(
+        world, enroll("shop", "sender", ["agent:main:publish"]), ["agent:later:publish"], kind
+    )
+    requests = {
+        "events": EVENT,
+        "rooms": {"name": "room", "members": []},
+        "assignments": {"payload": {}},
+        "schedules": {"name": "daily", "cron": "0 9 * * *", "event": EVENT},
+    }
+    if kind is PrincipalKind.AGENT:
+        requests["A/inbox/turn"] = {"publish": [EVENT]}
+    for path, body in requests.items():
+        refused = caller.post(path, body, headers=ONCE)
+        assert (refused.status_code, refused.json["required_scope"]) == (403, "agent:main:publish")
+        assert "Name one of these projects in the request: later." in refused.json["detail"], path
+    description = caller.request_token("agent:~:publish").json["error_description"]
+    assert "Name one of these projects in the request: later." in description
+    assert "Name one" not in caller.post("events", EVENT | {"project": "typo"}).json["detail"]
+
+
+def claim_in(agent: Caller, project: str) -> dict[str, Any]:
+    agent.publish(agent, project=project)
+    (event,) = agent.claim()
+    return {name: event[name] for name in ("event_id", "claim_generation")}
+
+
+@pytest.mark.parametrize("scopes", [MAIN + LATER, LATER], ids=["both", "only the event's"])
+@pytest.mark.parametrize(
+    ("part", "fields"), [("ack", {}), ("release", {}), ("reject", {"reason": "No."})]
+)
+def test_turn_that_settles_an_event_of_another_project_must_name_projects(
+    world: World, scopes: list[str], part: str, fields: dict[str, str]
+) -> None:
+    agent = world.narrowed(world.agent("shop", "worker", MAIN + LATER), scopes)
+    named, write = {"project": "later"}, {"key": "k", "value": 1}
+    settlement = {part: [claim_in(agent, "later") | fields]}
+    turn = settlement | {"memory": [write], "publish": [EVENT | named, EVENT]}
+    refused = agent.post("A/inbox/turn", turn, headers=ONCE)
+    assert refused.status_code == 422
+    assert pointers(refused) == ["/memory/0/project", "/publish/1/project"]
+    assert [event["status"] for event in agent.get("A/inbox").json["events"]] == ["claimed"]
+    turn = settlement | {"memory": [write | named], "publish": [EVENT | named]}
+    assert create(agent, "A/inbox/turn", turn, headers=ONCE)["memory"][0]["version"] == 1
+
+
+def test_turn_in_the_default_project_needs_no_names_and_can_be_repeated(world: World) -> None:
+    agent = world.agent("shop", "worker", MAIN + LATER)
+    turn = {"ack": [claim_in(agent, "main")], "memory": [{"key": "k", "value": 1}]}
+    first = create(agent, "A/inbox/turn", turn, headers=ONCE)
+    assert first["memory"][0]["project"] == "main"
+    admin = AdminCaller(world.tenants["shop"], IN_PROCESS, scopes=frozenset(TenantScope))
+    world.state.database.run(lambda session: set_default_project(session, admin, agent.id, "later"))
+    assert create(agent, "A/inbox/turn", turn, headers=ONCE) == first
 
 
 def test_service_that_is_older_than_all_projects_gets_the_first(world: World) -> None:

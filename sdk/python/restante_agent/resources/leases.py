@@ -316,6 +316,7 @@ class Leases(Resource[Mode]):
             memory: The memory writes.
             publish: The messages to publish.
             projects: The projects of the settled events, if they are not in the default project.
+                Outside a handler, the memory writes and messages must then name their project too.
             idempotency_key: A repeat with the same key returns the first response.
 
         Raises:
