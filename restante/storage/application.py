@@ -22,6 +22,7 @@ from restante.models.inbox import Inbox
 from restante.storage.clock import register_clock_functions
 from restante.storage.failures import error_code
 from restante.storage.mysql.application_marks import write_mark
+from restante.storage.mysql.in_lists import keep_in_lists
 from restante.storage.transaction import (
     TransactionState,
     run_before_commit,
@@ -72,10 +73,11 @@ def join_transaction(session: AnySession) -> Session:
 
 
 @contextmanager
-def write_in_transaction(session: AnySession) -> Iterator[Session]:
+def write_in_transaction(session: AnySession, *, size: int = 1) -> Iterator[Session]:
     """Join a transaction, and write all of the block's work when the block ends, or none of it.
 
-    After-commit hooks do not run. Servers learn of the events from the notification rows.
+    After-commit hooks do not run. Servers learn of the events from the notification rows. `size`
+    is the number of events that the block publishes.
 
     Raises:
         UnsupportedSession: As for `join_transaction`, or the connection is in autocommit mode.
@@ -99,8 +101,9 @@ def write_in_transaction(session: AnySession) -> Iterator[Session]:
         connection.exec_driver_sql("BEGIN IMMEDIATE")
     connection.exec_driver_sql("SAVEPOINT restante_write")
     try:
-        yield joined
-        run_before_commit(joined)
+        with keep_in_lists(connection, size):
+            yield joined
+            run_before_commit(joined)
         if not is_sqlite:
             write_mark(connection)
     except BaseException:

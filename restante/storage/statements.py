@@ -34,7 +34,7 @@ from restante.storage.mysql.oceanbase import is_oceanbase
 from restante.storage.transaction import may_wait, retry_on_duplicate
 
 MAX_KEYS = 500
-"""The number of keys at which a statement is split. MariaDB turns 1,000 IN values into a join."""
+"""The number of keys at which a statement is split."""
 LARGE_VALUE_BYTES = 500
 """About the size of a completed event's content. See `_move_if_large`."""
 

@@ -33,7 +33,7 @@ SPARE_CANDIDATES = 16
 """Candidates offered beyond the limit, so that skipping other claims' rows costs no round trip."""
 
 MAX_CANDIDATES = 500
-"""Candidates per statement. MariaDB turns an IN list of 1,000 values into a join."""
+"""The most candidates that one statement lists."""
 
 _QUEUE_START = {"after_rank": -1_000, "after_number": 0}
 

@@ -87,7 +87,8 @@ def publish(
         for address in (*item.recipients, item.reply_to)
         if address is not None
     ]
-    with write_in_transaction(session) as joined:
+    size = sum(len(item.recipients) for item in messages)
+    with write_in_transaction(session, size=size) as joined:
         agent_ids = resolve_addresses(joined, producer.tenant_id, addresses)
         publications = [_resolve(item, producer, agent_ids) for item in messages]
         with report_addresses_as_given(agent_ids):

@@ -14,6 +14,7 @@ from pymysql.constants import CLIENT, CR, ER, FIELD_TYPE
 from pymysql.converters import conversions
 
 from restante.storage.mysql import oceanbase
+from restante.storage.mysql.in_lists import KEEP_IN_LISTS
 from restante.storage.mysql.tls import TlsMode, explain_rejected_certificate
 from restante.storage.url import DEFAULT_PORT, DatabaseUrl
 
@@ -158,6 +159,8 @@ def _adapt_session(connection: Connection, read_timeout_seconds: float) -> None:
         # A short timeout would close connections that wait in the pool.
         if int(wait_timeout) < RECYCLE_SECONDS:
             cursor.execute(f"SET wait_timeout={RECYCLE_SECONDS}")
+        if "MariaDB" in version_text:
+            cursor.execute(KEEP_IN_LISTS)
         connection.oceanbase_release = oceanbase.parse_release(version_text)
         if connection.oceanbase_release:
             setup = oceanbase.build_session_setup(
