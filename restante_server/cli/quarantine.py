@@ -88,7 +88,7 @@ def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -
             row["agent"] = names.get(row["recipient_id"])
             error = row["last_error"] or {}
             row["code"], row["message"] = error.get("code"), _shorten(error.get("message"))
-        return replace(page, items=rows)
+        return SearchPage(rows, page.next_token, page.progress)
 
     page = run_as_admin(tenant, take_step, None)
     while page.progress.searched_to and page.progress.token:

@@ -8,9 +8,16 @@
   const { track, patch, getSource } = window.restantePatch;
   const layout = document.querySelector(".layout");
   if (!getSource(layout)) track(layout);
-  const { classList } = document.documentElement;
   const findLink = () => document.getElementById("next-step");
+  let isSearching = false;
   let isStopped = false;
+
+  const setSearching = (value) => {
+    isSearching = value;
+    if (!findLink()) return;
+    findLink().hidden = value;
+    document.getElementById("stop-search").hidden = !value;
+  };
 
   const loadStep = async (url) => {
     const response = await fetch(url, {
@@ -30,19 +37,19 @@
 
   const stop = () => {
     isStopped = true;
-    classList.remove("searching");
+    setSearching(false);
   };
 
   const search = async () => {
-    if (isStopped || classList.contains("searching") || !findLink()) return;
-    classList.add("searching");
+    if (isStopped || isSearching) return;
     try {
       while (findLink()) {
+        setSearching(true);
         const newer = await loadStep(findLink().href);
         if (isStopped) return;
         showStep(newer);
       }
-      classList.remove("searching");
+      setSearching(false);
     } catch {
       stop(); // The link is shown again. It resumes the search, or leads to the page of the error.
     }
@@ -55,7 +62,7 @@
   });
   // A poll would set the search back, because its response has the state of its request.
   htmx.on("htmx:confirm", (event) => {
-    if (event.target.id === "poll" && classList.contains("searching")) event.preventDefault();
+    if (event.target.id === "poll" && isSearching) event.preventDefault();
   });
   htmx.on("htmx:configRequest", (event) => {
     if (event.target.id !== "poll") return;

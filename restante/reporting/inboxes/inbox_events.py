@@ -161,7 +161,7 @@ def list_events(
         matches = search_steps.search_page(session, scan, limit=limit, token=token, resume=resume)
         return matches.load(lambda keys: _load_matches(session, page, keys))
     after = pagination.decode(session, list_key, token)
-    statuses = set(Status) - FINAL_STATUSES if status is None else {status}
+    statuses: set[Status] = set(Status) - FINAL_STATUSES if status is None else {status}
     states = [state for state, shown in STATUS_BY_STATE.items() if shown in statuses]
     if only_delayed:
         states = [State.DELAYED]

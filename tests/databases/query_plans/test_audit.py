@@ -10,9 +10,10 @@ from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Action
-from restante.audit.listing import list_entries
+from restante.audit.listing import list_entries, search_entries
 from restante.ids import new_id
 from restante.models.audit import AuditEntry
+from restante.storage import search_steps
 from restante.storage.clock import database_now
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import cost_of
@@ -68,3 +69,12 @@ def test_audit_page_reads_few_rows(database: TestDatabase, chain_id: bytes) -> N
 
         cost = cost_of(database, page)
         assert cost.rows <= 3 * PAGE, (asked, cost.rows, cost.statements)
+
+
+def test_search_with_two_filters_reads_one_step(
+    database: TestDatabase, chain_id: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", PAGE)
+    filters: dict[str, Any] = {"actor": "opr_often", "action": Action.AGENT_PAUSE}
+    cost = cost_of(database, lambda s: search_entries(s, chain_id, limit=PAGE, **filters))
+    assert cost.rows <= 3 * PAGE

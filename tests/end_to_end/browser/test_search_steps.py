@@ -118,15 +118,15 @@ def test_failed_step_leaves_the_link(page: Page) -> None:
 def test_poll_keeps_the_results_and_searches_only_new_events(page: Page, agent: Caller) -> None:
     page.goto(RARE)
     wait_for_end(page)
-    requests: list[Request] = []
-    page.on("request", lambda request: requests.append(request))
+    are_steps: list[bool] = []
+    page.on("request", lambda request: are_steps.append(is_step(request)))
     publish(agent, "refund.rare")
     assert poll(page)
     assert poll(page)
     expect(page.locator("tbody tr")).to_have_count(2)
-    assert list(filter(is_step, requests)) == []
+    assert not any(are_steps)
     publish(agent, "refund.rare", "invoice", "invoice", "invoice")
     assert poll(page)
     expect(page.locator("tbody tr")).to_have_count(3)
     wait_for_end(page)
-    assert len(list(filter(is_step, requests))) == 2
+    assert are_steps.count(True) == 2
