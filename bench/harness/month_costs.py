@@ -37,6 +37,7 @@ from restante.members.links import create_link
 from restante.models.members import LinkPurpose
 from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.storage.engine import make_engine
+from restante.storage.search_steps import SCAN_LIMIT
 from restante_server.app_root import MIGRATIONS
 from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import make_maintenance_jobs
@@ -176,7 +177,9 @@ def measure_polls(site: Installation, world: World) -> Costs:
         ("Poll: Events of an ordering key", f"/events?ordering_key={RARE_KEY}"),
     ):
         html = get(browser, path).text
-        while 'id="next-step"' in html:
+        for _ in range(2 + site.month.events // SCAN_LIMIT):
+            if 'id="next-step"' not in html:
+                break
             html = get(browser, _add_progress(path, html), trigger="search-step").text
         poll = partial(get, browser, _add_progress(path, html), trigger="poll")
         if name != PLAIN_POLL and site.month.first_event_id not in poll().text:
@@ -249,7 +252,7 @@ def get(browser: FlaskClient, path: str, *, trigger: str | None = None) -> TestR
 
 def _add_progress(path: str, html: str) -> str:
     """Return a list's path with the token of the search that a response shows."""
-    found = re.search(r'id="search-progress" data-token="([^"]+)"', html)
+    found = re.search(r'id="search-progress"\s+data-token="([^"]+)"', html)
     return f"{path}&progress={found[1]}" if found else path
 
 
