@@ -34,8 +34,12 @@ def is_after(
     return _compare(columns, position, follows, follows)
 
 
-def is_up_to(columns: Columns, position: Sequence[Any]) -> ColumnElement[bool]:
-    """Return the condition for the row at `position` and those before it, in ascending order."""
+def is_up_to(
+    columns: Columns, position: Sequence[Any], *, descending: bool = False
+) -> ColumnElement[bool]:
+    """Return the opposite of `is_after`: the row at `position`, and the rows before it."""
+    if descending:
+        return _compare(columns, position, operator.gt, operator.ge)
     return _compare(columns, position, operator.lt, operator.le)
 
 

@@ -20,6 +20,7 @@ from sqlalchemy.orm import Session
 
 from restante.models.types import AnySelect
 from restante.storage import pagination
+from restante.storage.keyset import is_after, is_up_to
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -65,7 +66,7 @@ class Scan:
         if after is None:
             return query
         values = self._get_sort_key(after)
-        return query.where(_compare(columns, values, is_less=self.descending, or_equal=False))
+        return query.where(is_after(columns, values, descending=self.descending))
 
     def limit_to_step(
         self, session: Session, after: Position | None
@@ -77,8 +78,7 @@ class Scan:
             return query, None
         last = Position(*edge[0])
         columns, values = self._get_sort_key(query.selected_columns), self._get_sort_key(last)
-        is_within = _compare(columns, values, is_less=not self.descending, or_equal=True)
-        return query.where(is_within), last
+        return query.where(is_up_to(columns, values, descending=self.descending)), last
 
     def select_by_ids(self, ids: Iterable[bytes]) -> AnySelect:
         """Select the rows with these IDs, without the `conditions`."""
@@ -96,18 +96,6 @@ class Scan:
     def _get_sort_key(self, values: Iterable[Any]) -> list[Any]:
         by_name = dict(zip(Position._fields, values, strict=False))
         return [by_name[name] for name in self.order]
-
-
-def _compare(
-    columns: Sequence[ColumnElement[Any]], values: Sequence[Any], *, is_less: bool, or_equal: bool
-) -> ColumnElement[bool]:
-    """Compare columns with values as tuples, in a form that limits the range of an index."""
-    column, value = columns[0], values[0]
-    strict: ColumnElement[bool] = column < value if is_less else column > value
-    loose: ColumnElement[bool] = column <= value if is_less else column >= value
-    if len(columns) == 1:
-        return loose if or_equal else strict
-    return loose & (strict | _compare(columns[1:], values[1:], is_less=is_less, or_equal=or_equal))
 
 
 class Step(NamedTuple):
