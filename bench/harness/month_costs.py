@@ -10,11 +10,12 @@ import re
 import resource
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from math import inf
 from pathlib import Path
 
 import flask_migrate
@@ -29,7 +30,6 @@ from bench.harness.month import (
     TENANT,
     Month,
     build_event,
-    settle_all,
 )
 from bench.harness.system import cpu_seconds
 from restante.ids import Prefix, encode_id
@@ -48,8 +48,9 @@ from tests.support.world import World, open_world
 
 Costs = dict[str, float]
 """The CPU seconds of the server and its database, by operation."""
+Operations = dict[str, Callable[[], object]]
 
-CALLS = 7
+CALLS = 5
 PLAIN_POLL = "Poll: Events"
 UPGRADE_FROM = "0023"
 """The schema revision from which the upgrade is measured."""
@@ -68,10 +69,6 @@ class Installation:
         before = self._read_cpu()
         action()
         return self._read_cpu() - before
-
-    def measure(self, action: Callable[[], object]) -> float:
-        """Return the lowest cost of several calls, because other load only ever adds to it."""
-        return min(self.measure_once(action) for _ in range(CALLS))
 
     def run(self, *words: str) -> None:
         """Run a `restante` command. Raises RuntimeError if it fails."""
@@ -97,18 +94,41 @@ class Installation:
         return time.process_time() + commands.ru_utime + commands.ru_stime + database
 
 
-def measure_jobs(site: Installation, world: World) -> Costs:
-    """Measure a pass of each background job that has caught up with its work."""
-    costs = {}
-    for job in make_maintenance_jobs(world.state.database):
-        _catch_up(job)
-        costs[f"Job `{job.name}`"] = site.measure(partial(_run_next_pass, job))
+def measure_in_turn(sites: Sequence[Installation]) -> list[Costs]:
+    """Return the cost of each request, page, job and quick command, for each installation.
+
+    The installations take turns, so that other load on the machine affects them equally. A cost is
+    the lowest of several calls, because that load only ever adds to it.
+    """
+    costs: list[Costs] = [{} for _ in sites]
+    with ExitStack() as stack:
+        worlds = [stack.enter_context(site.open()) for site in sites]
+        for list_operations in (
+            _list_jobs,
+            _list_requests,
+            _list_pages,
+            _list_polls,
+            _list_commands,
+        ):
+            operations = list(map(list_operations, sites, worlds))
+            for name in operations[0]:
+                for _ in range(CALLS):
+                    for site, own, cost in zip(sites, operations, costs, strict=True):
+                        cost[name] = min(cost.get(name, inf), site.measure_once(own[name]))
     return costs
 
 
-def measure_requests(site: Installation, world: World) -> Costs:
-    """Measure the requests of the busiest agent and of its sender."""
-    month, numbers = site.month, itertools.count(1)
+def _list_jobs(site: Installation, world: World) -> Operations:
+    """Return a pass of each background job, after it has caught up with its work."""
+    jobs = make_maintenance_jobs(world.state.database)
+    for job in jobs:
+        _catch_up(job)
+    return {f"Job `{job.name}`": partial(_run_next_pass, job) for job in jobs}
+
+
+def _list_requests(site: Installation, world: World) -> Operations:
+    """Return the requests of agents and of their sender. They must run in this order."""
+    month, numbers, claims = site.month, itertools.count(1), []
     sender, busy, offline = (
         replace(caller, client=world.client).signed_in()
         for caller in (month.sender, month.busy, month.offline)
@@ -118,29 +138,26 @@ def measure_requests(site: Installation, world: World) -> Costs:
         event = build_event(month.events + 8 * next(numbers) + 1, busy, 1_000)
         sender.call_json("POST", "events", **event)
 
-    costs = {"Publish": site.measure(publish)}
-    claims = []
-    costs["Claim"] = site.measure(lambda: claims.extend(busy.claim(limit=1)))
-
     def acknowledge() -> None:
         event = claims.pop()
         path = f"A/inbox/{event['event_id']}/ack"
         busy.call_json("POST", path, claim_generation=event["claim_generation"])
 
-    costs["Acknowledge"] = site.measure(acknowledge)
-    settle_all(busy)
-    for name, caller, path in (
-        ("Read the oldest page", busy, "A/inbox"),
-        ("Get the agent's state", busy, "A/state"),
-        ("Count an offline agent's events", offline, "A/inbox/stats"),
-        ("List the sender's events", sender, "events?correlation_id=correlation-0"),
-    ):
-        costs[name] = site.measure(partial(caller.call_json, "GET", path))
-    return costs
+    return {
+        "Publish": publish,
+        "Claim": lambda: claims.extend(busy.claim(limit=1)),
+        "Acknowledge": acknowledge,
+        "Read the oldest page": partial(busy.call_json, "GET", "A/inbox"),
+        "Get the agent's state": partial(busy.call_json, "GET", "A/state"),
+        "Count an offline agent's events": partial(offline.call_json, "GET", "A/inbox/stats"),
+        "List the sender's events": partial(
+            sender.call_json, "GET", "events?correlation_id=correlation-0"
+        ),
+    }
 
 
-def measure_pages(site: Installation, world: World) -> Costs:
-    """Measure the console's pages, as the tenant's admin."""
+def _list_pages(site: Installation, world: World) -> Operations:
+    """Return requests for the console's pages, as the tenant's admin."""
     month, browser = site.month, sign_in(world, site.month)
     callback_id = encode_id(Prefix.CALLBACK, month.callback_id)
     pages = {
@@ -162,14 +179,12 @@ def measure_pages(site: Installation, world: World) -> Costs:
         "Audit log": "/audit",
         "Audit log, a rare action": "/audit?action=event.erase",
     }
-    return {
-        f"Page: {name}": site.measure(partial(get, browser, path)) for name, path in pages.items()
-    }
+    return {f"Page: {name}": partial(get, browser, path) for name, path in pages.items()}
 
 
-def measure_polls(site: Installation, world: World) -> Costs:
-    """Measure the poll of an open event list, after its search has reached the oldest event."""
-    browser, costs = sign_in(world, site.month), {}
+def _list_polls(site: Installation, world: World) -> Operations:
+    """Return the polls of open event lists, whose searches have reached the oldest event."""
+    browser, polls = sign_in(world, site.month), {}
     for name, path in (
         (PLAIN_POLL, "/events?"),
         ("Poll: Events of a rare type", f"/events?type={RARE_TYPE}"),
@@ -184,15 +199,15 @@ def measure_polls(site: Installation, world: World) -> Costs:
         poll = partial(get, browser, _add_progress(path, html), trigger="poll")
         if name != PLAIN_POLL and site.month.first_event_id not in poll().text:
             raise RuntimeError(f"A poll of {path} does not show the oldest event.")
-        costs[name] = site.measure(poll)
-    return costs
+        polls[name] = poll
+    return polls
 
 
-def measure_quick_commands(site: Installation) -> Costs:
-    """Measure the commands whose work does not depend on the history."""
+def _list_commands(site: Installation, world: World) -> Operations:
+    """Return the commands whose work does not depend on the history."""
     return {
-        "`doctor`": site.measure_command("doctor"),
-        "`quarantine list`": site.measure_command("quarantine", "list"),
+        f"`{command}`": partial(site.run, *command.split())
+        for command in ("doctor", "quarantine list")
     }
 
 

@@ -6,9 +6,8 @@ Each history is written to SQLite. `restante db copy` then takes it to the other
 from __future__ import annotations
 
 import sqlite3
-import tempfile
+from collections.abc import Sequence
 from contextlib import closing
-from pathlib import Path
 
 from bench import report
 from bench.harness import month_costs
@@ -34,45 +33,41 @@ MAX_FILE_RATIO = 1.3
 
 def run(context: Context) -> Outcome:
     sizes = context.size((50_000, 500_000), short=(2_000, 20_000))
+    sources = [_write_history(context, events, PAYLOAD_BYTES) for events in sizes]
+    with_large_payloads = _write_history(context, sizes[0], LARGE_PAYLOAD_BYTES)
+    files = [
+        _measure_file(sources[1], PAYLOAD_BYTES),
+        _measure_file(with_large_payloads, LARGE_PAYLOAD_BYTES),
+    ]
+    results = {"sizes": [{"events": events} for events in sizes], "files": files}
+    # SQLite comes last, because its measurements delete the history that the others copy.
     for backend in context.backends:
         if backend.kind != "sqlite":
             backend.execute(f"SET GLOBAL innodb_buffer_pool_size = {BUFFER_POOL_BYTES}")
-    small, large = (_measure_size(context, events) for events in sizes)
-    with tempfile.TemporaryDirectory(dir=context.folder) as folder:
-        _write_history(Path(folder), sizes[0], LARGE_PAYLOAD_BYTES)
-        large_payloads = _measure_file(Path(folder), sizes[0], LARGE_PAYLOAD_BYTES)
-    results = {"sizes": [small, large], "files": [large.pop("file"), large_payloads]}
-    del small["file"]
+            sites, copy_costs = zip(*(_copy(source, backend) for source in sources), strict=True)
+            _measure(sites, copy_costs, results["sizes"])
+    _measure(sources, [{}, {}], results["sizes"])
     print(report.format_month(results))
     return Outcome(results, _list_targets(results))
 
 
-def _measure_size(context: Context, events: int) -> Result:
-    with tempfile.TemporaryDirectory(dir=context.folder) as name:
-        folder = Path(name)
-        source = _write_history(folder, events, PAYLOAD_BYTES)
-        result: Result = {"events": events, "file": _measure_file(folder, events, PAYLOAD_BYTES)}
-        copies = [_copy(source, each) for each in context.backends if each.kind != "sqlite"]
-        for site, long_costs in [(source, {}), *copies]:
-            print(f"Measuring {events:,} events on {site.backend.kind}")
-            with site.open() as world:
-                quick = month_costs.measure_jobs(site, world)
-                quick |= month_costs.measure_requests(site, world)
-                quick |= month_costs.measure_pages(site, world)
-                quick |= month_costs.measure_polls(site, world)
-            quick |= month_costs.measure_quick_commands(site)
-            search = search_in_browser(site)
-            long_costs.update(month_costs.measure_long_operations(site))
-            result[site.backend.kind] = {
-                "quick": _round(quick),
-                "long": _round(long_costs),
-                "search": search,
-            }
-    return result
+def _measure(
+    sites: Sequence[Installation], copy_costs: Sequence[Costs], results: Sequence[Result]
+) -> None:
+    """Measure both histories on one kind of database, and add that to the result of each size."""
+    kind = sites[0].backend.kind
+    print(f"Measuring on {kind}")
+    quick_costs = month_costs.measure_in_turn(sites)
+    for site, quick, copying, result in zip(sites, quick_costs, copy_costs, results, strict=True):
+        search = search_in_browser(site)
+        long = copying | month_costs.measure_long_operations(site)
+        result[kind] = {"quick": _round(quick), "long": _round(long), "search": search}
 
 
-def _write_history(folder: Path, events: int, payload_bytes: int) -> Installation:
+def _write_history(context: Context, events: int, payload_bytes: int) -> Installation:
     print(f"Writing {events:,} events of {payload_bytes:,} bytes")
+    folder = context.folder / f"month-{events}-{payload_bytes}"
+    folder.mkdir(mode=0o700)
     backend = SQLiteFolder(folder)
     url = backend.create_database("month")
     RestanteCommand(url).upgrade()
@@ -80,15 +75,15 @@ def _write_history(folder: Path, events: int, payload_bytes: int) -> Installatio
         return Installation(backend, url, folder, write_month(world, events, payload_bytes))
 
 
-def _measure_file(folder: Path, events: int, payload_bytes: int) -> Result:
+def _measure_file(site: Installation, payload_bytes: int) -> Result:
     """Return the size of the SQLite file, and its size after VACUUM."""
-    file, compact = folder / "month.db", folder / "compact.db"
+    file, compact = site.folder / "month.db", site.folder / "compact.db"
     with closing(sqlite3.connect(file)) as connection:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         connection.execute("VACUUM INTO ?", (str(compact),))
     sizes = {"bytes": file.stat().st_size, "compact_bytes": compact.stat().st_size}
     compact.unlink()
-    return {"events": events, "payload_bytes": payload_bytes, **sizes}
+    return {"events": site.month.events, "payload_bytes": payload_bytes, **sizes}
 
 
 def _copy(source: Installation, backend: Backend) -> tuple[Installation, Costs]:
