@@ -67,7 +67,10 @@ def list_entries(
     """
     filters = _Filter(action=action, actor=actor, target=target, since=since, until=until)
     scan = _build_scan(session, tenant_id, filters)
-    query = scan.rows.with_only_columns(AuditEntry).where(*scan.conditions)
+    if token is not None:
+        scan = replace(scan, upper=None)  # The token's position takes its place.
+    rows = scan.select_after(None).order_by(None)
+    query = rows.with_only_columns(AuditEntry).where(*scan.conditions)
     by = AuditEntry.number
     page = fetch_page(
         session, query, scan.list_key, by=by, limit=limit, token=token, descending=True
@@ -115,16 +118,19 @@ def _build_scan(session: Session, tenant_id: bytes | None, filters: _Filter) -> 
     if column := next(iter(conditions), None):
         hint = f"FORCE INDEX (ix_restante_audit_entry_chain_id_{column}_number)"
         rows = rows.where(conditions.pop(column)).with_hint(AuditEntry, hint, "mysql")
+    lower = upper = None
     if filters.since is not None:
         first = find_first_number_since(session, chain_id, filters.since)
-        rows = rows.where(false() if first is None else AuditEntry.number >= first)
+        lower = false() if first is None else AuditEntry.number >= first
     if filters.until is not None:
         end = find_first_number_since(session, chain_id, filters.until)
-        rows = rows if end is None else rows.where(AuditEntry.number < end)
+        upper = None if end is None else AuditEntry.number < end
     return Scan(
         list_key=("audit", chain_id.hex(), *(str(value or "") for value in filters)),
         rows=rows,
         rows_by_id=positions,
+        lower=lower,
+        upper=upper,
         # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
         conditions=[condition.is_(True) for condition in conditions.values()],
         order=("extra",),

@@ -118,6 +118,8 @@ def _build_scan(admin: AdminCaller, filters: EventFilter) -> Scan:
         list_key=("quarantined", admin.tenant_id.hex(), filters.page_key),
         rows=select_failures(admin.tenant_id, indexed, *columns),
         rows_by_id=select(*columns).where(at.is_not(None), *build_failure_conditions(indexed)),
+        lower=None if filters.since is None else at >= filters.since,
+        upper=None if filters.until is None else at < filters.until,
         # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
         conditions=[condition.is_(True) for condition in build_failure_conditions(others)],
         order=("at", "extra", "id"),

@@ -101,11 +101,13 @@ def choose_index_hint(filters: EventFilter) -> str:
 
 
 def split_filter(filters: EventFilter) -> tuple[EventFilter, EventFilter]:
-    """Return the part of a filter that the index of `choose_index_hint` covers, and the rest."""
-    with_index = [field for field in _INDEXES if getattr(filters, field)]
-    fields = [*with_index[:1], "since", "until"]
+    """Return the field of a filter that `choose_index_hint` chooses, and the other fields.
+
+    Neither part has the time range.
+    """
+    fields = [field for field in _INDEXES if getattr(filters, field)][:1]
     indexed = EventFilter(**{field: getattr(filters, field) for field in fields})
-    cleared: dict[str, Any] = dict.fromkeys(fields)
+    cleared: dict[str, Any] = dict.fromkeys([*fields, "since", "until"])
     return indexed, replace(filters, **cleared)
 
 

@@ -43,8 +43,11 @@ class Scan:
 
     Attributes:
         list_key: Identifies the list, its filters and its reader in tokens.
-        rows: Selects the `Position` of each row, with only the conditions that its index covers.
+        rows: Selects the `Position` of each row, with only the equalities that its index covers.
         rows_by_id: Selects the same, and lets the database look up rows by their IDs.
+        lower: The filter's lower limit on the first sort column, such as `since`.
+        upper: Its upper limit. A step's own limits replace these two, because SQLite seeks only one
+            limit on each side, and might choose the wider one.
         conditions: The rest of the filter.
         order: The names of the fields of `Position` by which the index is sorted.
         is_short: The caller knows that one step covers all rows.
@@ -53,20 +56,24 @@ class Scan:
     list_key: tuple[str, ...]
     rows: AnySelect
     rows_by_id: AnySelect
+    lower: ColumnElement[bool] | None = None
+    upper: ColumnElement[bool] | None = None
     conditions: Sequence[ColumnElement[bool]] = ()
     order: tuple[str, ...] = ("at", "id")
     descending: bool = True
     is_short: bool = False
 
-    def select_after(self, after: Position | None) -> AnySelect:
-        """Select the rows that follow `after`, in order and without the `conditions`."""
-        columns = self._get_sort_key(self.rows.selected_columns)
-        order = [column.desc() if self.descending else column for column in columns]
-        query = self.rows.order_by(None).order_by(*order)
-        if after is None:
-            return query
-        values = self._get_sort_key(after)
-        return query.where(is_after(columns, values, descending=self.descending))
+    def select_after(self, after: Position | None, last: Position | None = None) -> AnySelect:
+        """Select the rows that follow `after` up to `last`, in order and without the `conditions`."""
+        columns, descending = self._get_sort_key(self.rows.selected_columns), self.descending
+        start, end = (self.upper, self.lower) if descending else (self.lower, self.upper)
+        if after is not None:
+            start = is_after(columns, self._get_sort_key(after), descending=descending)
+        if last is not None:
+            end = is_up_to(columns, self._get_sort_key(last), descending=descending)
+        order = [column.desc() if descending else column for column in columns]
+        query = self.rows.where(*(limit for limit in (start, end) if limit is not None))
+        return query.order_by(None).order_by(*order)
 
     def limit_to_step(
         self, session: Session, after: Position | None
@@ -77,12 +84,12 @@ class Scan:
         if len(edge) < 2:
             return query, None
         last = Position(*edge[0])
-        columns, values = self._get_sort_key(query.selected_columns), self._get_sort_key(last)
-        return query.where(is_up_to(columns, values, descending=self.descending)), last
+        return self.select_after(after, last), last
 
     def select_by_ids(self, ids: Iterable[bytes]) -> AnySelect:
         """Select the rows with these IDs, without the `conditions`."""
-        return self.rows_by_id.where(self.rows_by_id.selected_columns[1].in_(list(ids)))
+        limits = [limit for limit in (self.lower, self.upper) if limit is not None]
+        return self.rows_by_id.where(self.rows_by_id.selected_columns[1].in_(list(ids)), *limits)
 
     def precedes(self, one: Position, other: Position) -> bool:
         """Return whether `one` comes before `other` in the list."""

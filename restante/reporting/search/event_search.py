@@ -75,11 +75,14 @@ def build_scan(session: Session, admin: AdminCaller, filters: EventFilter) -> Sc
     tenant_id, table = admin.tenant_id, get_table(filters)
     conditions = build_conditions(filters, database_now(session))
     is_by_number = filters.recipient_id is not None and table is InboxEvent.__table__
-    scope = filters
+    scope = replace(filters, since=None, until=None)
+    at = table.c.available_at if table is InboxEvent.__table__ else table.c.due_at
+    lower = None if filters.since is None else at >= filters.since
+    upper = None if filters.until is None else at < filters.until
     if is_by_number:
         # An inbox has no index by time, so a time range must not decide where a step ends.
-        scope = replace(filters, since=None, until=None)
-        conditions += _build_time_range(filters, table.c.available_at)
+        conditions += _build_time_range(filters, at)
+        lower = upper = None
     candidates = select_candidates(tenant_id, filters)
     rows, is_short = select_in_order(tenant_id, scope), False
     if (
@@ -91,6 +94,8 @@ def build_scan(session: Session, admin: AdminCaller, filters: EventFilter) -> Sc
         list_key=("events", tenant_id.hex(), filters.page_key),
         rows=rows,
         rows_by_id=_select_by_id(tenant_id, scope),
+        lower=lower,
+        upper=upper,
         conditions=conditions,
         order=("extra",) if is_by_number else ("at", "id"),
         descending=table is InboxEvent.__table__,

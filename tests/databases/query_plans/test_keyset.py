@@ -1,11 +1,12 @@
 """A late batch of a loop over a key of several columns examines as few rows as an early one.
 
-In each test, all rows have the same value in the key's first column.
+In each test, hundreds of rows have the same value in the key's first column.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -24,7 +25,10 @@ from restante.models.members import Role
 from restante.operations import copy
 from restante.reporting.inboxes.inbox_events import list_events
 from restante.reporting.inboxes.overviews import read_inbox
+from restante.reporting.search.event_search import list_tenant_events
+from restante.storage import search_steps
 from restante.storage.clock import database_now
+from restante.storage.search_steps import Resume
 from restante.storage.transaction import Database
 from tests.support.databases.plans import cost_of
 from tests.support.factories import AgentInbox
@@ -120,6 +124,25 @@ def test_late_step_of_a_search_for_scheduled_events(
 
     assert_constant(measure_transactions(inbox.database, search))
     assert len(set(found)) == len(found) == EVENTS
+
+
+def test_every_step_of_a_search(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The limits of a time range must not take the place of the step's own."""
+    monkeypatch.setattr(search_steps, "SCAN_LIMIT", BATCH_SIZE)
+    operator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    filters, now, day = EventFilter(type="missing"), inbox.run(database_now), timedelta(days=1)
+    publish_all(inbox)
+
+    def search(filters: EventFilter) -> None:
+        read = partial(list_tenant_events, admin=operator, filters=filters, limit=25)
+        progress = inbox.database.run(read).progress
+        while progress.token and progress.searched_to:
+            progress = inbox.database.run(partial(read, resume=Resume(progress.token))).progress
+
+    costs = measure_transactions(inbox.database, partial(search, filters))
+    assert_constant(costs)
+    in_range = replace(filters, since=now - day, until=now + day)
+    assert max(measure_transactions(inbox.database, partial(search, in_range))) <= 1.5 * max(costs)
 
 
 @pytest.mark.parametrize("newest_first", [True, False])
