@@ -48,7 +48,7 @@ def run(context: Context) -> Outcome:
             _measure(sites, copy_costs, results["sizes"])
     _measure(sources, [{}, {}], results["sizes"])
     print(report.format_month(results))
-    return Outcome(results, _list_targets(results))
+    return Outcome(results, list_targets(results))
 
 
 def _measure(
@@ -98,7 +98,8 @@ def _round(costs: Costs) -> Costs:
     return {name: round(seconds, 5) for name, seconds in costs.items()}
 
 
-def _list_targets(results: Result) -> list[Target]:
+def list_targets(results: Result) -> list[Target]:
+    """Compare the two sizes. Of each group of operations, the one that grew most is the target."""
     small, large = results["sizes"]
     scale = large["events"] / small["events"]
     targets = []
