@@ -59,7 +59,8 @@ def enable_shrinking(driver: sqlite3.Connection) -> None:
 def release_free_pages(database: Database) -> int:
     """Shrink a SQLite file by up to 100 MiB, in short transactions, and return the pages released.
 
-    On other databases, this does nothing.
+    It ends with a checkpoint, which a quiet server would not reach for a long time. Only then does
+    the file shrink, and lose the content that was erased. On other databases, this does nothing.
     """
     if database.engine.dialect.name != "sqlite":
         return 0
@@ -69,10 +70,8 @@ def release_free_pages(database: Database) -> int:
         total += released
         if released < BATCH_PAGES:
             break
-    if total:
-        # The file shrinks only at a checkpoint, which a quiet server would not reach for a long time.
-        with closing(database.engine.raw_connection()) as connection:
-            connection.cursor().execute("PRAGMA wal_checkpoint(PASSIVE)")
+    with closing(database.engine.raw_connection()) as connection:
+        connection.cursor().execute("PRAGMA wal_checkpoint(PASSIVE)")
     return total
 
 

@@ -107,6 +107,18 @@ def test_steady_traffic_does_not_resize_the_file(migrated: TestDatabase) -> None
     assert clean_up(migrated) == 0
 
 
+def test_deleted_payload_leaves_the_file_of_a_quiet_server(
+    migrated: TestDatabase, file: Path
+) -> None:
+    inbox = make_tenant(migrated).agent()
+    publish(inbox, 1, 1_000)
+    run_sql(file)
+    complete_all(inbox)
+    clean_up(migrated)
+    # Closing the file in this process would release SQLite's locks, so this read comes last.
+    assert SECRET.encode() not in file.read_bytes()
+
+
 @pytest.fixture
 def old_file(migrated: TestDatabase, file: Path) -> Path:
     """Return a file of an earlier version, which has free pages and one pending event."""
