@@ -38,6 +38,8 @@ MAX_EVENTS = 5_000
 """The number of events that one search examines."""
 MAX_BYTES = 16 * 2**20
 """The work of one search, in bytes of plain text. See `PayloadQuery.cost`."""
+MAX_SKIPPED_STEPS = 100
+"""One search passes over this many steps in which no event matches the filter."""
 BATCH_SIZE = 250
 
 
@@ -100,6 +102,14 @@ def search_payloads(
         return scan, search_steps.read_step(session, scan, after=after, limit=MAX_EVENTS)
 
     scan, found = database.run(find_events)
+    # These steps read no payload, so nobody needs to ask for them.
+    for _ in range(MAX_SKIPPED_STEPS):
+        if found.matches or found.resume_after is None:
+            break
+        step = partial(
+            search_steps.read_step, scan=scan, after=found.resume_after, limit=MAX_EVENTS
+        )
+        found = database.run(step)
     keys: list[Position] = []
     payloads: dict[bytes, bytes] = {}
     searched = without_payload = 0

@@ -147,12 +147,23 @@ def test_side_panel_and_payloads_keep_the_matches(world: World, alice: Caller) -
 
 @pytest.mark.parametrize("text", ["", "needle"])
 def test_list_with_payloads_goes_on_only_when_asked(world: World, alice: Caller, text: str) -> None:
-    publish(alice, "rare", *"aaaaaa")
+    publish(alice, "rare", *"aaaaaa", "rare")
     browser = signed_in(world)
     browser.post("/events/payloads?type=rare", {"csrf": browser.token(), "text": text})
     browser.follow()
     assert "Search older events" in browser.page.text
     assert find_next_step(browser) is None
+
+
+def test_payload_search_passes_over_the_events_that_its_filter_excludes(
+    world: World, alice: Caller
+) -> None:
+    (wanted,) = alice.publish(alice, type="rare", payload={"text": "needle"})
+    publish(alice, *"aaaaaa")
+    browser = signed_in(world)
+    browser.post("/events/payloads?type=rare", {"csrf": browser.token(), "text": "needle"})
+    browser.follow()
+    assert row_event_ids(browser) == [wanted["event_id"]]
 
 
 def test_token_is_valid_only_for_its_filter_and_tenant(world: World, alice: Caller) -> None:
