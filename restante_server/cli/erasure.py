@@ -133,6 +133,8 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
                 )
     if job.capped:
         text += "\nMore events match than one job can take. Run the command again for the rest."
+    if chosen.status is None and not chosen.includes_scheduled:
+        text += "\nWith --since, scheduled events are selected only with --status scheduled."
     _print_job(job, text)
 
 

@@ -753,7 +753,7 @@ class Fetcher {
     const { schedule, clock, leases, log, options } = this.#worker;
     schedule.claimFailed(error, clock.now());
     if (options.giveUpSeconds === null || leases.size || !schedule.downtimeExceeds(options.giveUpSeconds)) return;
-    log.error(`Giving up because the server has been unavailable for ${options.giveUpSeconds} seconds`);
+    log.error(`Giving up because the server is unavailable, and no retry fits into ${options.giveUpSeconds} seconds`);
     throw error;
   }
 

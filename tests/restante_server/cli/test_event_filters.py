@@ -154,6 +154,8 @@ def test_since_selects_scheduled_events_only_with_their_status(surfaces: Surface
         assert surfaces.count_in_dry_runs("events/cancel", filters) == [count] * 3
         assert surfaces.count_rows("/events", filters) == count
     assert surfaces.count_in_dry_runs("events/cancel", {"recipient": "carol"}) == [3] * 3
+    result = surfaces.cli.run("event cancel --tenant acme --since 1h --dry-run")
+    assert "scheduled events are selected only with --status scheduled" in result.output
 
 
 def test_wrong_filter_starts_no_job(surfaces: Surfaces) -> None:

@@ -708,7 +708,8 @@ class Fetcher:
             state.schedule.claim_failed(error, now=state.clock.monotonic())
             if timeout is not None and state.schedule.exceeds(timeout) and not len(state.leases):
                 log.error(
-                    "Giving up because the server has been unavailable for %g seconds", timeout
+                    "Giving up because the server is unavailable, and no retry fits into %g seconds",
+                    timeout,
                 )
                 raise error
 
