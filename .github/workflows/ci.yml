@@ -67,6 +67,20 @@ jobs:
           TARGET: ${{ matrix.target }}
           SHARD: ${{ matrix.shard }}
 
+  # The container image ships this Python. See deploy/docker/Dockerfile.
+  image-python:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    container:
+      image: python:3.13-trixie
+      options: --init
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+
+      - run: make test
+
   other-databases:
     if: ${{ inputs.all-tests }}
     strategy:
