@@ -128,7 +128,7 @@ def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> 
         agent_ids = resolve_addresses(session, call.principal.tenant_id, body.members)
         with report_addresses_as_given(agent_ids):
             project = call.principal.resolve_project(body.project)
-            values = dict(body, project=project, members=list(agent_ids.values()))
+            values: dict[str, Any] = dict(body, project=project, members=list(agent_ids.values()))
             return rooms.create_room(session, call.principal, **values).hex()
 
     room_id = bytes.fromhex(run_once(session, call, create))

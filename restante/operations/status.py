@@ -89,4 +89,5 @@ def database_report(session: Session, member: Member) -> tuple[ServerReport, str
 
 def _oldest_due_at(session: Session, table: Table, now: datetime) -> datetime | None:
     query = select(table.c.due_at).where(table.c.due_at <= now).order_by(table.c.due_at).limit(1)
-    return session.scalar(query)
+    due_at: datetime | None = session.scalar(query)
+    return due_at

@@ -70,10 +70,8 @@ class SandboxInbox:
 
     def publish(self, **overrides: Any) -> Published:
         """Publish one event to this inbox. Keyword arguments are fields of `Publication`."""
-        publication = Publication(
-            **{"recipients": (self.agent.id,), "project": PROJECT, "type": "t", "payload": b"{}"}
-            | overrides
-        )
+        own = Publication(recipients=(self.agent.id,), project=PROJECT, type="t", payload=b"{}")
+        publication = replace(own, **overrides)
         return self.run(lambda session: publish(session, self.service, [publication]))[0]
 
     def claim(self, *, limit: int = 1, lease_seconds: int = 60) -> list[SandboxEvent]:

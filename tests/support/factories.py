@@ -254,7 +254,8 @@ class AgentInbox:
 
     def publication(self, **fields: Any) -> Publication:
         defaults = {"recipients": (self.id,), "project": "p", "type": "t", "payload": PAYLOAD}
-        return Publication(**(defaults | fields))
+        values: dict[str, Any] = defaults | fields
+        return Publication(**values)
 
     def publish(self, *, producer: Principal | None = None, **fields: Any) -> Published:
         """Publish one event to this inbox."""
@@ -332,7 +333,7 @@ class AgentInbox:
         return self.run(lambda session: cancel.cancel(session, actor, event_id, reason))
 
     def redrive(self, event_id: bytes, **fields: Any) -> None:
-        defaults = {"actor": "opr_x", "reason": "fixed"} | fields
+        defaults: dict[str, Any] = {"actor": "opr_x", "reason": "fixed"} | fields
         self.run(lambda s: redrive.redrive(s, self.tenant.id, event_id, **defaults))
 
     def discard(self, event_id: bytes, reason: str = "useless") -> None:
