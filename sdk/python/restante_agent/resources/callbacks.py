@@ -77,6 +77,11 @@ class Callbacks(Resource[Mode]):
         """Return the agent's callbacks in all projects.
 
         `project` limits the token to that project.
+
+        Raises:
+            InsufficientScope: The token lacks the ``callback`` scope.
+            InvalidScope: The client requested that scope for `project`, but is not granted it.
+
         """
         request = _with_callback_scope(build_get(self._path("callbacks")), project)
         return list_all(request, "callbacks", Callback)

@@ -24,7 +24,19 @@ class Inbox(Resource[Mode]):
 
     @endpoint
     def commit(self, through_cursor: int, *, epoch: str | None = None) -> Call[CommitResult]:
-        """Complete up to 1,000 pending, never claimed events at or below `through_cursor`."""
+        """Complete up to 1,000 pending, never claimed events at or below `through_cursor`.
+
+        Args:
+            through_cursor: The sequence number of the last event that you processed.
+            epoch: The `epoch` of the page that the cursor came from. It changes when the server's
+                database is restored, after which the cursor may cover events that you have not read.
+                Without it, the server skips this check.
+
+        Raises:
+            CursorGone: `epoch` is not the inbox's current epoch. Nothing was completed.
+            ValidationFailed: `through_cursor` is above the inbox's last sequence number.
+
+        """
         request = build_post(self._path("inbox/commit"), through_cursor=through_cursor, epoch=epoch)
         return Call(request, build_parser(CommitResult))
 
@@ -35,6 +47,10 @@ class Inbox(Resource[Mode]):
         """Return the inbox's counts, optionally only for `projects`.
 
         With `last_claim`, the result also has `last_claimed_at`.
+
+        Raises:
+            InsufficientScope: The token lacks the ``read`` scope, or lacks it in one of `projects`.
+
         """
         flag = "true" if last_claim else None
         request = build_get(self._path("inbox/stats"), projects=projects, last_claim=flag)
@@ -44,7 +60,13 @@ class Inbox(Resource[Mode]):
     def state(
         self, url: str | None = None, *, limit: int | None = None, page_token: str | None = None
     ) -> Call[State]:
-        """Return a page of the snapshot to resume from. `url` is `CursorGone.state_url`."""
+        """Return a page of the snapshot to resume from. `url` is `CursorGone.state_url`.
+
+        Raises:
+            BadRequest: `page_token` is invalid.
+            UnexpectedResponse: `url` points to another server. Nothing was sent.
+
+        """
         path = self.session.to_local_path(url) if url else self._path("state")
         return Call(build_get(path, limit=limit, page_token=page_token), build_parser(State))
 
@@ -93,7 +115,12 @@ class Events(Resource[Mode]):
     def list_if_changed(
         self, /, etag: str, after_cursor: int | None = None, **options: Any
     ) -> Call[Page | None]:
-        """Return a page like `list`, with its options, or None if the page still has this `etag`."""
+        """Return a page like `list`, with its options, or None if the page still has this `etag`.
+
+        Raises:
+            CursorGone: The cursor or the epoch is no longer valid.
+
+        """
         call = Events[Unsent](self.session).list(after_cursor, **options)
         request = replace(call.request, headers={"if-none-match": etag})
         return Call(

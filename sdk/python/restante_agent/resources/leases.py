@@ -249,6 +249,10 @@ class Leases(Resource[Mode]):
         Returns:
             The claim's live leases, with their new generations. Stop working on any other event.
 
+        Raises:
+            ValidationFailed: An argument is invalid, such as a `lease_seconds` above 43,200.
+            InsufficientScope: The token lacks the ``claim`` scope.
+
         """
         events = [{"event_id": id_, "claim_generation": n} for id_, n in (held or {}).items()]
         errors = [{"event_id": id_, "error": _encode_error(e)} for id_, e in (failed or {}).items()]
@@ -263,7 +267,12 @@ class Leases(Resource[Mode]):
 
     @endpoint
     def list(self, *, consumer: str | None = None) -> Call[types.ActiveClaims]:
-        """Return all active leases with their payloads, or only those of `consumer`."""
+        """Return all active leases with their payloads, or only those of `consumer`.
+
+        Raises:
+            InsufficientScope: The token lacks the ``claim`` scope.
+
+        """
         path = self._path("inbox/claims")
         parse_page = build_parser(types.ActiveClaims, sent_at=_get_sent_at)
 
@@ -287,7 +296,12 @@ class Leases(Resource[Mode]):
 
     @endpoint
     def release_all(self, *, consumer: str) -> Call[types.ReleaseAllResult]:
-        """Release all events that `consumer` holds, without counting the attempts."""
+        """Release all events that `consumer` holds, without counting the attempts.
+
+        Raises:
+            InsufficientScope: The token lacks the ``claim`` scope.
+
+        """
         request = build_post(self._path("inbox/release"), consumer=consumer)
         return Call(request, build_parser(types.ReleaseAllResult))
 
@@ -295,7 +309,15 @@ class Leases(Resource[Mode]):
     def settle(
         self, settlements: Sequence[types.Settlement]
     ) -> Call[tuple[types.SettleResult, ...]]:
-        """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
+        """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`.
+
+        Raises:
+            ValueError: A result cannot be serialized. Nothing was sent.
+            ValidationFailed: There are too many settlements, an event appears twice, or a field is
+                invalid. Nothing was settled.
+            PayloadTooLarge: The request exceeds the size limit of the server.
+
+        """
         request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
         return Call(request, _parse_settled)
 

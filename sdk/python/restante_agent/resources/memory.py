@@ -93,7 +93,13 @@ class Memory(Resource[Mode]):
         agent_id: str | None = None,
         notify: bool = False,
     ) -> Call[MemoryEntry]:
-        """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory.put`."""
+        """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory.put`.
+
+        Raises:
+            VersionConflict: The key is at another version. After a retry, that may be your write.
+            PayloadTooLarge: The patch or the merged value exceeds 256 KiB.
+
+        """
         return self._write(
             "PATCH", project, key, {"merge": merge}, if_version, agent_id, notify=notify
         )

@@ -78,7 +78,14 @@ class PublishingCalls(Resource[Mode]):
     def publish_many(
         self, publications: Sequence[PublicationLike], *, idempotency_key: str | None = None
     ) -> Call[PublishResult]:
-        """Publish several messages like `publish`, in order and in one transaction."""
+        """Publish several messages like `publish`, in order and in one transaction.
+
+        Raises:
+            RecipientRefused: A recipient is unknown or not in the project.
+            InboxFull: A recipient's inbox is at its limit.
+            IdempotencyKeyReused: The key was already used with different messages.
+
+        """
         return _publish(to_publications(publications), idempotency_key)
 
 
@@ -110,7 +117,13 @@ class Receipts(Resource[Mode]):
         limit: int | None = None,
         page_token: str | None = None,
     ) -> Call[ReceiptPage]:
-        """Return a page of this client's receipts, selected by correlation ID or by recipient."""
+        """Return a page of this client's receipts, selected by correlation ID or by recipient.
+
+        Raises:
+            ValidationFailed: Both or neither of `correlation_id` and `recipient` were given.
+            BadRequest: `page_token` is invalid.
+
+        """
         request = build_get(
             EVENTS_PATH,
             correlation_id=correlation_id,
@@ -133,6 +146,10 @@ class Agents(Resource[Mode]):
         Args:
             project: Return only agents of this project.
             capability: Return only agents that have this capability.
+
+        Raises:
+            InsufficientScope: The token lacks the ``publish`` scope.
+            InvalidScope: The client requested the ``publish`` scope for `project`, but is not granted it.
 
         """
         request = build_get("/api/v1/agents", project=project, capability=capability)

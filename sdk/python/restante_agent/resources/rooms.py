@@ -49,7 +49,12 @@ class Rooms(Resource[Mode]):
 
     @endpoint
     def list(self) -> Call[tuple[Room, ...]]:
-        """Return all rooms that this client may read, oldest first and without their members."""
+        """Return all rooms that this client may read, oldest first and without their members.
+
+        Raises:
+            InsufficientScope: An agent lacks the ``read`` scope, or a service ``tenant:events:read``.
+
+        """
         return list_all(build_get(ROOMS_PATH), "rooms", Room)
 
     @endpoint
@@ -59,12 +64,24 @@ class Rooms(Resource[Mode]):
 
     @endpoint
     def add_member(self, room_id: str, agent: str, *, project: str | None = None) -> Call[Room]:
-        """Add an agent to a room, by name or ID. `project` is as for `post`."""
+        """Add an agent to a room, by name or ID. `project` is as for `post`.
+
+        Raises:
+            NotFound: The room does not exist, or this agent is not a member.
+            RecipientRefused: `agent` is unknown or not in the room's project.
+            ValidationFailed: The room already has 1,000 members.
+
+        """
         return self._change_member("PUT", room_id, agent, project)
 
     @endpoint
     def remove_member(self, room_id: str, agent: str, *, project: str | None = None) -> Call[Room]:
-        """Remove an agent from a room, by name or ID. `project` is as for `post`."""
+        """Remove an agent from a room, by name or ID. `project` is as for `post`.
+
+        Raises:
+            NotFound: The room does not exist, or this agent is not a member.
+
+        """
         return self._change_member("DELETE", room_id, agent, project)
 
     @endpoint
@@ -100,7 +117,13 @@ class Rooms(Resource[Mode]):
     def list_posts(
         self, room_id: str, after: int | None = None, *, limit: int | None = None
     ) -> Call[PostPage]:
-        """Return a page of the posts after the number `after`, and mark those up to it as read."""
+        """Return a page of the posts after the number `after`, and mark those up to it as read.
+
+        Raises:
+            NotFound: The room does not exist, or this agent is not a member.
+            ValidationFailed: `after` is above the number of the room's last post.
+
+        """
         request = build_get(f"{_room_path(room_id)}/posts", after=after, limit=limit)
         return Call(request, build_parser(PostPage))
 

@@ -46,8 +46,13 @@ class Schedules(Resource[Mode]):
 
         >>> client.schedules.put("daily", "0 9 * * *", {"to": "reviewer", "payload": {}})
 
-        A paused schedule stays paused, and an unchanged one keeps its next time. The arguments and
-        errors are those of `schedules.create`, except for ScheduleExists.
+        A paused schedule stays paused, and an unchanged one keeps its next time. The arguments are
+        those of `schedules.create`.
+
+        Raises:
+            ValidationFailed: The expression, the time zone or the event is invalid.
+            RecipientRefused: A recipient is unknown or not in the project.
+
         """
         publication = with_default_type(to_publication(event))
         body = build_body(
@@ -98,6 +103,11 @@ class Schedules(Resource[Mode]):
         """Return the schedules that this client created, oldest first and without their events.
 
         Here and in the methods below, `project` limits the token to that project.
+
+        Raises:
+            InsufficientScope: The token has neither the ``read`` nor the ``publish`` scope.
+            InvalidScope: The client requested the ``publish`` scope for `project`, but is not granted it.
+
         """
         call = list_all(build_get(SCHEDULES_PATH), "schedules", Schedule)
         return with_publish_scope(call, project)
@@ -120,7 +130,13 @@ class Schedules(Resource[Mode]):
     ) -> Call[Schedule]:
         """Change the given parts of a schedule, and return it. A paused schedule stays paused.
 
-        The arguments and errors are those of `schedules.create`. `event` replaces the whole event.
+        The arguments are those of `schedules.create`. `event` replaces the whole event.
+
+        Raises:
+            NotFound: The schedule does not exist, or another client created it.
+            ValidationFailed: No change was given, or the expression, time zone or event is invalid.
+            RecipientRefused: A recipient is unknown or not in the project.
+
         """
         timing = {"cron": cron, "timezone": timezone}
         if event is None:
@@ -132,12 +148,24 @@ class Schedules(Resource[Mode]):
 
     @endpoint
     def pause(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
-        """Stop a schedule from publishing until it is resumed."""
+        """Stop a schedule from publishing until it is resumed.
+
+        Raises:
+            NotFound: The schedule does not exist, or another client created it.
+            InsufficientScope: The token lacks the ``publish`` scope in the schedule's project.
+
+        """
         return _patch(schedule_id, project, paused=True)
 
     @endpoint
     def resume(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
-        """Resume a schedule with its next occurrence in the future, and clear `paused_reason`."""
+        """Resume a schedule with its next occurrence in the future, and clear `paused_reason`.
+
+        Raises:
+            NotFound: The schedule does not exist, or another client created it.
+            InsufficientScope: The token lacks the ``publish`` scope in the schedule's project.
+
+        """
         return _patch(schedule_id, project, paused=False)
 
     @endpoint
