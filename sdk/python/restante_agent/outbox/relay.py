@@ -146,7 +146,8 @@ class Relay:
         is_busy = False
         if (head := self._queues.find_head()) is not None:
             is_busy = head.queue == MAIN_QUEUE and self._publish(head)
-            is_busy |= self._publish_side_queue()
+            if self._publish_side_queue():
+                is_busy = True
         if time.monotonic() >= self._prune_at:
             # This is set first, so that a failure to prune does not repeat after every batch.
             self._prune_at = time.monotonic() + PRUNE_EVERY_SECONDS
@@ -211,7 +212,8 @@ class Relay:
         """Move the lease on to the current page, mark the page before it, and read the next."""
         ids = [row.id for row in current.rows]
         if unmarked:
-            read_ahead &= self._queues.lease(queue, ids[0], self._lease_seconds)
+            if not self._queues.lease(queue, ids[0], self._lease_seconds):
+                read_ahead = False
             self._queues.mark_sent(unmarked)
         return self._read(queue, skip=ids) if read_ahead else Page()
 

@@ -176,7 +176,7 @@ class LeaseCalls(Resource[Mode]):
             StaleClaim: The lease has ended.
 
         """
-        if sum(reason is not None for reason in (error, outage, ask)) > 1:
+        if len([reason for reason in (error, outage, ask) if reason is not None]) > 1:
             raise ConfigurationError("Pass only one of error, outage and ask.")
         action: AnyRelease = error or (Release() if outage is None else Outage(outage))
         settlement = types.Settlement(

@@ -365,7 +365,7 @@ def _fail_invalid_action(message: str) -> AnyRelease:
 def _normalize_turn(delivery: WorkerDelivery, turn: Turn) -> Action:
     """Return the turn with exactly one ending, JSON values, and its memory as `MemoryWrite`s."""
     endings = [ending for ending in (turn.release, turn.reject) if ending is not None]
-    if len(endings) + (turn.ack is not None) > 1:
+    if len(endings) > 1 or (endings and turn.ack is not None):
         return _fail_invalid_action("A turn must have only one of ack, release and reject.")
     has_wrong_type = not all(isinstance(ending, AnyRelease | Reject) for ending in endings)
     if has_wrong_type or isinstance(instantiate_outcome(turn.ack), AnyRelease | Reject | Turn):

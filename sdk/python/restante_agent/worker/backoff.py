@@ -74,7 +74,8 @@ class PollSchedule:
         """Record that the stream is open and has delivered a frame."""
         if not self.is_streaming:
             self.is_streaming, self._stream_opened_at = True, now
-        self.trusts_stream |= now - self._stream_opened_at >= STREAM_TRIAL_SECONDS
+        if now - self._stream_opened_at >= STREAM_TRIAL_SECONDS:
+            self.trusts_stream = True
         # A poll that became due during a sleep stays due, because the frame may be an old one.
         if self._relies_on_stream and self.stream_covers_claims and now < self._poll_at:
             self._poll_at = now + MAX_POLL_SECONDS
@@ -83,8 +84,8 @@ class PollSchedule:
         """Poll soon, because frames may be lost. After an `announced` end, trust carries over."""
         if self.is_streaming:
             self.is_streaming = False
-            self.trusts_stream &= announced
-            self._relies_on_stream &= announced
+            if not announced:
+                self.trusts_stream = self._relies_on_stream = False
             self._interval = MIN_POLL_SECONDS
             delay = RECONNECT_GRACE_SECONDS if self._relies_on_stream else MIN_POLL_SECONDS
             self._poll_at = min(self._poll_at, now + self._add_jitter(delay))

@@ -168,7 +168,8 @@ class WorkerDelivery(Delivery):
         self.sent_run: RunReport | None = None
         self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
-        self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
+        questions = 1 if event.answer else 0
+        self.earlier_releases = max(0, event.claim_generation - event.attempts - questions)
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000

@@ -294,7 +294,7 @@ class Worker:
 
     def _count_free_slots(self) -> int:
         """Return how many handlers may start. It is negative if handlers resumed after a wait."""
-        waiting = sum(map(bool, self._waits.values()))
+        waiting = len([count for count in self._waits.values() if count != 0])
         return self._config.concurrency + min(waiting, self._config.max_waiting) - self._busy_slots
 
     @contextmanager

@@ -293,8 +293,11 @@ class Settler:
     def _on_stale(self, item: Finished, error: errors.ApiError) -> None:
         """Send a refused settlement again after a resumption, or finish it if that has failed."""
         reason = error.reason if isinstance(error, errors.StaleClaim) else None
-        is_lost = item.delivery.stop_reason is StopReason.LEASE_LOST
-        is_lost |= reason == "released" or isinstance(error, errors.NotFound)
+        is_lost = (
+            item.delivery.stop_reason is StopReason.LEASE_LOST
+            or reason == "released"
+            or isinstance(error, errors.NotFound)
+        )
         if not is_lost and item.stale_generation != item.sent_generation:
             item.stale_generation = item.sent_generation
             self._renewer.plan_resumption(item.delivery)

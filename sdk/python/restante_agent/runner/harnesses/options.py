@@ -88,8 +88,9 @@ class HarnessOptions:
             )
         if self.folder_instructions and self.folder is None:
             raise OptionError("--folder-instructions needs --folder DIR.")
-        prompt_count = (self.prompt is not None) + (self.prompt_file is not None)
-        if prompt_count > 1 or not (prompt_count or self.review):
+        has_both = self.prompt is not None and self.prompt_file is not None
+        has_neither = self.prompt is None and self.prompt_file is None
+        if has_both or (has_neither and not self.review):
             raise OptionError("--harness needs either --prompt TEXT or --prompt-file FILE.")
 
     @property

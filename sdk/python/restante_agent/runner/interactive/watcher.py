@@ -166,7 +166,8 @@ class WakeWatcher:
             self._busy_at = now
         if self._pauses.pause_seconds:
             return False
-        self._has_new_events |= stats.head > head or claimable > count
+        if stats.head > head or claimable > count:
+            self._has_new_events = True
         return not self._has_new_events and now < self._busy_at + QUIET_SECONDS
 
     async def _sleep(self) -> None:

@@ -65,8 +65,9 @@ class SkipCounter:
 
     def __call__(self, delivery: WorkerDelivery) -> Action:
         action = self._handler(delivery)
-        with self._lock:
-            self.count += delivery.skipped
+        if delivery.skipped:
+            with self._lock:
+                self.count += 1
         return action
 
 
