@@ -132,7 +132,7 @@ class PublishableProjectList(ResponseModel):
     ),
     summary="List the projects that you may publish in",
     description="The list follows the caller's grants, so the token does not need the `publish` "
-    "scope. The SDKs use it to request a token for rooms and schedules in any of these projects.",
+    "scope.",
     response_examples={"one": {"projects": ["main"]}},
 )
 def list_projects_for_publishing(session: Session, call: ApiRequest) -> PublishableProjectList:

@@ -99,7 +99,7 @@ class Rooms(Resource[Mode]):
         Args:
             room_id: The room's ID.
             content: A string or a JSON object. It must not be empty.
-            project: The room's project. Without it, an agent first looks up its projects.
+            project: The room's project. Without it, the client uses its default token.
             causation_id: The default is the event that is being handled.
             idempotency_key: A repeat with the same key returns the first post.
 
