@@ -57,7 +57,7 @@ from restante.reporting.stats.counters import CounterBuffer
 from restante.semaphore import Owner
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
-from restante.storage.engine import configure_engine, engine_options
+from restante.storage.engine import configure_engine, defer_write_lock, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
@@ -271,6 +271,13 @@ def _install_database(app: Flask, settings: Settings) -> None:
     db.init_app(app)
     with app.app_context():
         configure_engine(db.engine, url)
+    app.shell_context_processor(_prepare_shell)
+
+
+def _prepare_shell() -> dict[str, Any]:
+    """Keep a query in `flask shell` from blocking a server that uses the same SQLite file."""
+    defer_write_lock(db.engine)
+    return {}
 
 
 def _install_console_extensions(app: Flask) -> None:

@@ -98,6 +98,15 @@ def configure_engine(engine: Engine, url: str) -> Engine:
     return engine
 
 
+def defer_write_lock(engine: Engine) -> None:
+    """Make SQLite take its write lock at a transaction's first write, instead of at its start.
+
+    Use this for interactive work, where a transaction stays open after a query. A write then fails
+    if another connection has written since the transaction's first read. MySQL is not affected.
+    """
+    engine.update_execution_options(sqlite_begin="BEGIN DEFERRED")
+
+
 def _discard_unusable_connection(context: Any) -> None:
     """Close a connection whose state is in doubt after an error. Handles `handle_error` events.
 
@@ -136,6 +145,7 @@ def _configure_sqlite(engine: Engine) -> Engine:
 
     @event.listens_for(engine, "begin")
     def _on_begin(connection: Any) -> None:
-        sqlite_statements.execute(connection, "BEGIN IMMEDIATE", [()])
+        begin = connection.get_execution_options().get("sqlite_begin", "BEGIN IMMEDIATE")
+        sqlite_statements.execute(connection, begin, [()])
 
     return engine

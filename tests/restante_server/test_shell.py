@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import open_world
+from tests.support.paths import ROOT
+from tests.support.serving import LiveServer
+from tests.support.world import Caller, open_world
 
 
 def test_shell_has_db_and_the_models(database: TestDatabase, tmp_path: Path) -> None:
@@ -16,3 +20,27 @@ def test_shell_has_db_and_the_models(database: TestDatabase, tmp_path: Path) -> 
         tenant.max_pending = 7
         db.session.commit()
         assert db.session.scalar(db.select(db.func.max(tenants.max_pending))) == 7
+
+
+def test_select_in_the_shell_does_not_block_a_sqlite_server(tmp_path: Path) -> None:
+    with LiveServer.in_folder(tmp_path) as server:
+        server.command.create_tenant("acme")
+        server.command.create_project("acme", "main")
+        agent = server.command.create_agent("acme", "alice", grants=("agent:main:read",))
+        alice = Caller(server.client, agent["client_id"], agent["client_secret"])
+        with subprocess.Popen(
+            [sys.executable, "-u", "-m", "flask", "--app", "wsgi", "shell"],
+            cwd=ROOT,
+            env=server.command.environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as shell:
+            assert shell.stdin is not None
+            assert shell.stdout is not None
+            # The second line ends the wait for output, even if the query fails.
+            shell.stdin.write("db.session.scalars(db.select(Schedule)).all()\nprint('done')\n")
+            shell.stdin.flush()
+            assert shell.stdout.readline().endswith(">>> []\n")
+
+            assert alice.request_token().status_code == 200
