@@ -89,10 +89,12 @@ def test_blueprints_open_no_transaction_by_hand() -> None:
 def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
     """A nested transaction deadlocks on SQLite and takes a second connection elsewhere."""
     opens = (
-        *(".database.run", ".load_caller", ".authenticator.reload"),
+        *("database.run", "run_transaction", "run_as_caller"),
+        *(".load_caller", "authenticator.reload"),
         *("identify", "authenticate_claims", "confirm_now", "check_signature"),
         *("flow.start", "flow.finish"),
-        *(f"challenger.{verb}" for verb in ("register", "again", "change", "activate")),
+        *(f"challenger.{verb}" for verb in ("register", "change", "activate")),
+        *("challenger.rechallenge", "challenger.rechallenge_as_admin"),
     )
     wrong = [
         f"{name(path)}:{line} {called}"
