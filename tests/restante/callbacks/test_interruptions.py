@@ -10,9 +10,11 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.callbacks.callbacks import CallbackTransition
+from restante.callbacks.delivery.loop import DeliveryLoop
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
 from restante.models.callbacks import CallbackMode
+from restante.notifications.hub import Hub
 from tests.blueprints.support.callbacks import dispatch_once, http, make_dispatcher
 from tests.restante.callbacks.fakes import Hooks, answer_deliveries_with, answer_with
 from tests.support.databases.per_worker import TestDatabase
@@ -175,3 +177,24 @@ def test_event_is_released_unsent_if_the_lease_cannot_be_confirmed(
     assert (row.failures, row.circuit) == (0, "closed")
     pass_time(database, 2)
     assert hooks.pass_once() == 1
+
+
+def test_event_published_while_a_loop_ends_is_delivered_without_a_poll(
+    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub = Hub()
+    monkeypatch.setattr(inbox.database.context, "on_notify", hub.publish)
+    dispatcher = hooks.dispatcher(hub)
+    hooks.active(inbox)
+    inbox.publish()
+    run = DeliveryLoop.run
+
+    def run_and_publish(loop: DeliveryLoop) -> None:
+        run(loop)
+        inbox.publish()  # The dispatcher still passes the notification to the finished loop.
+
+    with monkeypatch.context() as patch:
+        patch.setattr(DeliveryLoop, "run", run_and_publish)
+        assert dispatch_once(dispatcher) == 1
+
+    assert [loop.sent for loop in dispatcher.dispatch()] == [1]
