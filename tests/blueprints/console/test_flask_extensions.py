@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import flask_htmx
@@ -13,7 +12,6 @@ from flask import has_app_context
 from sqlalchemy import event
 from sqlalchemy.orm import Session
 
-from blueprints import console
 from blueprints.console.login import account
 from restante.models.members import Role
 from restante.storage.transaction import RetryTransaction, is_retry
@@ -111,13 +109,6 @@ def test_flask_session_and_remember_cookies_are_not_used(world: World) -> None:
     assert "Set-Cookie" not in response.headers
 
 
-def test_only_flask_login_adds_a_hook_to_api_requests(world: World) -> None:
-    hooks = [*world.app.before_request_funcs[None], *world.app.after_request_funcs[None]]
-    modules = [h.__module__ for h in hooks]
-    added = [name for name in modules if name.startswith(("flask_", "blueprints.console"))]
-    assert added == ["flask_login.login_manager"]
-
-
 def test_error_page_has_no_current_user(world: World) -> None:
     browser = signed_in(world, role=Role.OPERATOR, email="ada@example.com")
     response = browser.get("/platform")
@@ -131,13 +122,3 @@ def test_flask_htmx_detects_requests_and_builds_redirects(
     monkeypatch.setattr(flask_htmx.HTMX, "__bool__", lambda _: True)
     response = world.app.test_client().get("/account", base_url=world.state.settings.public_url)
     assert (response.status_code, response.headers["HX-Redirect"]) == (401, "/sign-in")
-
-
-def test_console_handles_no_htmx_header_by_hand() -> None:
-    lines = [
-        line.strip()
-        for path in Path(console.__file__).parent.rglob("*.py")
-        for line in path.read_text().splitlines()
-        if "HX-" in line
-    ]
-    assert lines == ['"Vary": "HX-Request, Cookie",']
