@@ -55,7 +55,7 @@ class Producer(ResponseModel):
     id: str
     name: str
     signed: bool = Field(
-        description="Whether the publish request had a valid HTTP message signature or, for an "
+        description="Whether the publish request had a valid HTTP message signature or, for a "
         "source, the provider's signature."
     )
 

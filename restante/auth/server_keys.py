@@ -5,7 +5,7 @@ key that may still sign is the active one. A successor is therefore published, a
 process and key set cache, before it signs anything.
 
 Keys are rotated with an overlap, either on demand (`rotate_keys`) or on a schedule
-(`rotate_due_keys`). `remove_key` withdraws a compromised key at once.
+(`rotate_due_keys`). `remove_server_key` withdraws a compromised key at once.
 """
 
 from __future__ import annotations

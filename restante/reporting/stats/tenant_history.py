@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from sqlalchemy import bindparam, select
@@ -23,9 +23,6 @@ from restante.reporting.stats.slots import (
     slot_columns,
     upsert,
 )
-
-MAX_SAMPLE_AGE = timedelta(minutes=10)
-"""With 100,000 inboxes, a healthy sampler reaches each one only every few minutes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -572,7 +572,7 @@ export interface Producer {
   kind: "agent" | "service" | "source" | "server" | "member";
   id: string;
   name: string;
-  /** Whether the publish request had a valid HTTP message signature or, for an source, the provider's signature. */
+  /** Whether the publish request had a valid HTTP message signature or, for a source, the provider's signature. */
   signed: boolean;
 }
 

@@ -76,7 +76,7 @@ A stop does not abort it. Behind a proxy, the server could still claim an event 
 LONG_POLL_WINDOW_SECONDS = 10.0
 """Claims wait only this long after an empty claim, because only those advance the saved position."""
 HEAD_REFRESH_SECONDS = 600.0
-"""How long claims leave out a project after the server denied access to it."""
+"""How often a worker without a stream requests the head of the inbox."""
 SHUTDOWN_RETRY = RetryPolicy(attempts=3, budget_seconds=3.0)
 
 
