@@ -59,7 +59,7 @@ def check_stream_limits(call: A2ACall) -> None:
     if not streams.has_room(call.request.principal.tenant_id):
         raise Overloaded(f"{_NO_ROOM} Retry later.")
     limit = max(MIN_CALLER_STREAMS, int(streams.limit * CALLER_SHARE))
-    if sum(stream.subscriber.principal_id == caller_id for stream in streams.all()) >= limit:
+    if sum(1 for stream in streams.all() if stream.subscriber.principal_id == caller_id) >= limit:
         raise RateLimited(
             f"You have {limit:,} open streams and blocking sends, which is the limit for one caller. "
             "Close one, or send without waiting and poll the task.",

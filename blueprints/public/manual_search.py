@@ -101,7 +101,9 @@ def _search_index() -> list[tuple[str, int, int, int]]:
     for number, (page, section) in enumerate(_all_sections()):
         title, heading, text = map(_count_words, (page.title, section.title, section.text))
         for word in title | heading | text:
-            score = _PAGE_TITLE_SCORE * (word in title) + _HEADING_SCORE * (word in heading)
+            score = _PAGE_TITLE_SCORE if word in title else 0
+            if word in heading:
+                score += _HEADING_SCORE
             entries.append((word, number, score, text[word]))
     return sorted(entries)
 

@@ -200,7 +200,10 @@ def _extract_last_members(end: bytes) -> bytes:
     """Return an object with the complete top-level members in the end of a JSON object."""
     depth = length = 0
     for token in _REVERSED_TOKEN.finditer(end[::-1]):
-        depth += (token[0] in b"]}") - (token[0] in b"[{")
+        if token[0] in b"]}":
+            depth += 1
+        elif token[0] in b"[{":
+            depth -= 1
         if depth == 1 and token[0] == b",":
             length = token.start()
     return b"{" + end[len(end) - length :]

@@ -102,12 +102,13 @@ def publish_unless_looping(
     is_round = _count_runs(session, chain, now)
     chain.delayed = chain.delayed + 1 if is_delayed else 0
     if not chain.may_be_echo(at, is_round=is_round):
-        is_busy = chain.delayed >= BUSY_DELIVERIES
-        chain = _Chain(chain.events, min(chain.ran_at, at), busy_until=at + ECHO_SECONDS * is_busy)
+        busy_until = at + ECHO_SECONDS if chain.delayed >= BUSY_DELIVERIES else at
+        chain = _Chain(chain.events, min(chain.ran_at, at), busy_until=busy_until)
         is_delayed = False
     elif not chain.delays:
         chain.deliveries += 1
-        chain.rounds += is_round
+        if is_round:
+            chain.rounds += 1
         chain.seconds += min(at - chain.delivered_at, ECHO_SECONDS)
     if until and not is_delayed:
         # The new event must not overtake the delayed ones.

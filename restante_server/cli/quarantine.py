@@ -233,7 +233,8 @@ def _run_bulk_action(
     dry_run: bool,
     **filters: Any,
 ) -> None:
-    if bool(event_ids) + select_all + any(value is not None for value in filters.values()) != 1:
+    has_filters = any(value is not None for value in filters.values())
+    if [bool(event_ids), select_all, has_filters].count(True) != 1:
         raise click.UsageError("Select the events in exactly one way: by ID, by filters or --all.")
 
     def prepare(session: Session) -> tuple[AdminCaller, BulkRequest, JobPreview]:

@@ -98,7 +98,8 @@ def reroute_assignments(job: Job) -> JobResult:
     routed = failed = 0
     for assignment_id in round_robin:
         try:
-            routed += job.database.run(partial(run_timer, assignment_id=assignment_id))
+            if job.database.run(partial(run_timer, assignment_id=assignment_id)):
+                routed += 1
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             message = "Could not reroute an overdue assignment."
@@ -178,7 +179,8 @@ def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
             and (inbox.has_work or inbox.head > stream.head)
         ]
         for notification in notifications:
-            notified += stream.deliver(notification)
+            if stream.deliver(notification):
+                notified += 1
     return {"swept": len(due), "notified": notified, "more": int(more)}
 
 

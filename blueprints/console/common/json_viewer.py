@@ -283,7 +283,8 @@ def format_json(payload: bytes) -> str:
             parts.append(token + (" " if token == ":" else ""))
         else:
             parts.append(_newline(depth) + token if previous in ("[", "{", ",") else token)
-            depth += token in "[{"
+            if token in "[{":
+                depth += 1
         length, previous = length + len(parts[-1]), token
         if length > MAX_INDENTED:
             return text

@@ -74,10 +74,11 @@ def find_changes(
                 diagonal != edits and furthest[diagonal - 1][0] < furthest[diagonal + 1][0]
             )
             x, last = furthest[diagonal + 1 if adds else diagonal - 1]
-            x += not adds
+            if not adds:
+                x += 1
             y = x - diagonal
             if edits:
-                last = (last, x - (not adds), y - adds, x, y)
+                last = (last, x, y - 1, x, y) if adds else (last, x - 1, y, x, y)
             steps += 1
             while x < len(old) and y < len(new) and steps <= MAX_COMPARISONS and old[x] == new[y]:
                 x, y, steps = x + 1, y + 1, steps + 1

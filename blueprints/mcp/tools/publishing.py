@@ -63,7 +63,7 @@ def publish(
     with sending_once(idempotency_key) as key:
         body["idempotency_key"] = key
         events = context.call("events.publish_events", body=body).content["events"]
-    repeated = REPEATED * all(event.get("existing", False) for event in events)
+    repeated = REPEATED if all(event.get("existing", False) for event in events) else ""
     step = explain_loop(events) or "Call receipt with an event_id to get its status and result."
     return {
         "events": [
@@ -127,6 +127,6 @@ def sending_once(idempotency_key: str | None) -> Iterator[str]:
 
 def explain_loop(events: Sequence[dict[str, Any]]) -> str:
     """Return `LOOP_STOPPED` if the loop limit has stopped a new event, or else an empty string."""
-    return LOOP_STOPPED * any(
-        event["status"] == "quarantined" and not event.get("existing") for event in events
-    )
+    if any(event["status"] == "quarantined" and not event.get("existing") for event in events):
+        return LOOP_STOPPED
+    return ""

@@ -98,7 +98,8 @@ def _cut(result: Result, characters: int, items: int) -> Result:
         if leases.has_more or items < len(leases.items):
             fields["continuation"] = leases.continuations[items - 1]
     is_incomplete = any("continuation" in part for part in (fields, *shown))
-    fields["next"] = INCOMPLETE * is_incomplete + fields.pop("next")  # It comes last.
+    step = fields.pop("next")  # It comes last.
+    fields["next"] = INCOMPLETE + step if is_incomplete else step
     return fields
 
 

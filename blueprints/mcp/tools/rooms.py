@@ -83,7 +83,7 @@ def room_post(
     return {
         "post_id": response.content["post_id"],
         "number": response.content["number"],
-        "next": REPEATED * (response.headers == REPLAY_HEADERS) + step,
+        "next": REPEATED + step if response.headers == REPLAY_HEADERS else step,
     }
 
 

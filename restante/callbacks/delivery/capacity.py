@@ -52,7 +52,7 @@ class Capacity:
         leases = list(running)
         return cls(
             MAX_LEASES - len(leases),
-            MAX_DEGRADED_LEASES - sum(lease.degraded for lease in leases),
+            MAX_DEGRADED_LEASES - sum(1 for lease in leases if lease.degraded),
             Counter(lease.tenant_id for lease in leases),
         )
 
@@ -66,7 +66,8 @@ class Capacity:
             if has_slot and by_tenant[lease.tenant_id] < share:
                 chosen.append(lease)
                 by_tenant[lease.tenant_id] += 1
-                free_degraded -= lease.degraded
+                if lease.degraded:
+                    free_degraded -= 1
         return chosen
 
     def _round_robin(self, candidates: Sequence[T]) -> list[T]:

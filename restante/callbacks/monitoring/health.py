@@ -90,7 +90,7 @@ class Health:
     @property
     def successes(self) -> int:
         """Return how many of the recent attempts ended without an error."""
-        return sum(attempt.succeeded for attempt in self.recent)
+        return sum(1 for attempt in self.recent if attempt.succeeded)
 
 
 def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback]) -> list[Health]:

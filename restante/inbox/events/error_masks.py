@@ -57,7 +57,8 @@ def mask_ids(text: str) -> str:
 def _is_id(word: str) -> bool:
     if word.endswith(("Error", "Exception")):
         return False
-    has_random_case = 12 <= len(word) < 3 * sum(map(str.isupper, word)) and not word.isupper()
+    capitals = sum(1 for character in word if character.isupper())
+    has_random_case = 12 <= len(word) < 3 * capitals and not word.isupper()
     return has_random_case or bool(_ID.search(word))
 
 

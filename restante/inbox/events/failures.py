@@ -161,7 +161,7 @@ def save_late_failure(
         lapse = update(EventFailure).filter_by(event_id=event.event_id, code=LEASE_EXPIRED.code)
         session.execute(lapse.values(_build_columns(event, failure, now)))
     elif event.state not in FINAL_STATES:
-        attempt = event.attempts - (event.state == State.CLAIMED)
+        attempt = event.attempts - 1 if event.state == State.CLAIMED else event.attempts
         save_failures(session, [FailedEvent(event, failure, attempt, None)], now)
 
 

@@ -131,7 +131,7 @@ def _lock_across_projects(
             break
         # The statement locks in sequence order and stops at the limit. That is the claim order only
         # within one rank, so a batch of mixed ranks has no spare candidates.
-        same_rank = sum(candidate.rank == candidates[0].rank for candidate in candidates)
+        same_rank = sum(1 for candidate in candidates if candidate.rank == candidates[0].rank)
         size = max(remaining, same_rank)
         batch, candidates = candidates[:size], candidates[size:]
         numbers = [candidate.sequence_number for candidate in batch]

@@ -94,7 +94,9 @@ def resume_claim(
     summary = refresh_summaries(session, [query])[agent.id]
     free = summary.max_in_flight - not_null(summary.in_flight)
     for lapse in _list_in_claim_order(session, claim, locked):
-        free -= _resolve_lapse(session, claim, lapse, runs, locked.now, has_room=free > 0)
+        has_new_lease = _resolve_lapse(session, claim, lapse, runs, locked.now, has_room=free > 0)
+        if has_new_lease:
+            free -= 1
     if estimates := context(session).in_flight:
         estimates.record(agent.id, summary.max_in_flight - free, summary.max_in_flight)
     events = load_live_events(

@@ -510,7 +510,7 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     outcomes = settle_many(session, agent, releases)
     timers.run_due(session, agent.id, nowait=True)
     transitions.report_quarantines(session, lapses.list_unreported(session, agent.id, consumer))
-    return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
+    return sum(1 for outcome in outcomes if not isinstance(outcome, RestanteError))
 
 
 _RENEW = BulkUpdate(

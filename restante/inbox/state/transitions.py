@@ -592,7 +592,7 @@ def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -
     for (recipient_id, project_id, trigger), events in groups.items():
         _record_metrics(session, trigger, events, MetricSource(recipient_id, project_id, now))
         if trigger in (Trigger.REDRIVE, Trigger.RESUME):
-            if count := sum(event.state == State.QUARANTINED for event in events):
+            if count := sum(1 for event in events if event.state == State.QUARANTINED):
                 capacity.add_pending(session, {recipient_id: count})
         elif trigger is Trigger.ACK and (estimates := context(session).in_flight) is not None:
             estimates.subtract(recipient_id, len(events))

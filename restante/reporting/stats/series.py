@@ -89,7 +89,9 @@ def load_series(
         points.append(ChartPoint(empty_at, DepthSample(empty_at, EMPTY), ActivityCounts()))
         first = empty_at + step
     # The current step has no sample during its first seconds. That is not a gap.
-    count = (last - first) // step + (last in steps)
+    count = (last - first) // step
+    if last in steps:
+        count += 1
     times = [first + number * step for number in range(count)]
     return points + [_build_point(at, steps.get(at, ())) for at in times]
 
