@@ -10,6 +10,7 @@ import logging
 import shutil
 import sqlite3
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ BATCH_PAGES = 256
 MAX_BATCHES = 100
 
 _INCREMENTAL = 2
+_READ_FREE_PAGES = "SELECT * FROM pragma_auto_vacuum, pragma_freelist_count"
 _KEEPS_ITS_SIZE = (
     "The SQLite file cannot return free space to the disk yet, because it must be rebuilt once, "
     "and %s. The database works as before. Run `restante db upgrade` again later."
@@ -65,24 +67,21 @@ def release_free_pages(database: Database) -> int:
     if database.engine.dialect.name != "sqlite":
         return 0
     total = 0
-    for _ in range(MAX_BATCHES):
-        released = database.run(_release_batch)
-        total += released
-        if released < BATCH_PAGES:
-            break
     with closing(database.engine.raw_connection()) as connection:
-        connection.cursor().execute("PRAGMA wal_checkpoint(PASSIVE)")
+        cursor: Any = connection.cursor()
+        for _ in range(MAX_BATCHES):
+            # This read needs no write lock, so a file with nothing to release costs no transaction.
+            ((mode, free_pages),) = cursor.execute(_READ_FREE_PAGES).fetchall()
+            if mode != _INCREMENTAL or free_pages <= SPARE_PAGES:
+                break
+            pages = min(free_pages - SPARE_PAGES, BATCH_PAGES)
+            database.run(partial(_release_batch, pages=pages))
+            total += pages
+        cursor.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
     return total
 
 
-def _release_batch(session: Session) -> int:
-    before = _count_free_pages(session)
+def _release_batch(session: Session, pages: int) -> None:
     # Python's driver would stop a single statement for all pages after the first page.
-    for _ in range(min(before - SPARE_PAGES, BATCH_PAGES)):
+    for _ in range(pages):
         session.connection().exec_driver_sql("PRAGMA incremental_vacuum(1)").close()
-    return before - _count_free_pages(session)
-
-
-def _count_free_pages(session: Session) -> int:
-    count: Any = session.connection().exec_driver_sql("PRAGMA freelist_count").scalar_one()
-    return int(count)
