@@ -94,11 +94,11 @@ def test_error_for_a_lost_default_project_says_to_name_a_project(
     )
     requests = {
         "events": EVENT,
-        "rooms": {"name": "room", "members": []},
         "assignments": {"payload": {}},
         "schedules": {"name": "daily", "cron": "0 9 * * *", "event": EVENT},
     }
-    if kind is PrincipalKind.AGENT:
+    if kind is PrincipalKind.AGENT:  # A service needs a tenant scope for a room in any project.
+        requests["rooms"] = {"name": "room", "members": []}
         requests["A/inbox/turn"] = {"publish": [EVENT]}
     for path, body in requests.items():
         refused = caller.post(path, body, headers=ONCE)
