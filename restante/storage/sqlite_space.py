@@ -1,7 +1,7 @@
 """Return the free pages of a SQLite file to the disk, while the server runs.
 
 This uses SQLite's incremental vacuum (https://www.sqlite.org/pragma.html#pragma_auto_vacuum). It
-moves pages from the end of the file into free ones, so it also works on an almost full disk.
+moves pages from the end of the file into free ones, so it needs no second copy of the file.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from restante.storage.transaction import Database
@@ -67,18 +68,25 @@ def release_free_pages(database: Database) -> int:
     if database.engine.dialect.name != "sqlite":
         return 0
     total = 0
+    for _ in range(MAX_BATCHES):
+        ((mode, free_pages),) = _execute_without_lock(database, _READ_FREE_PAGES)
+        if mode != _INCREMENTAL or free_pages <= SPARE_PAGES:
+            break
+        pages = min(free_pages - SPARE_PAGES, BATCH_PAGES)
+        database.run(partial(_release_batch, pages=pages))
+        total += pages
+    _execute_without_lock(database, "PRAGMA wal_checkpoint(PASSIVE)")
+    return total
+
+
+def _execute_without_lock(database: Database, sql: str) -> list[Any]:
+    """Run a statement outside a transaction, which would take the write lock. Raises DBAPIError."""
     with closing(database.engine.raw_connection()) as connection:
         cursor: Any = connection.cursor()
-        for _ in range(MAX_BATCHES):
-            # This read needs no write lock, so a file with nothing to release costs no transaction.
-            ((mode, free_pages),) = cursor.execute(_READ_FREE_PAGES).fetchall()
-            if mode != _INCREMENTAL or free_pages <= SPARE_PAGES:
-                break
-            pages = min(free_pages - SPARE_PAGES, BATCH_PAGES)
-            database.run(partial(_release_batch, pages=pages))
-            total += pages
-        cursor.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
-    return total
+        try:
+            return list(cursor.execute(sql))
+        except sqlite3.Error as error:
+            raise DBAPIError.instance(sql, None, error, sqlite3.Error) from error
 
 
 def _release_batch(session: Session, pages: int) -> None:

@@ -18,6 +18,7 @@ from restante.storage import sqlite_space
 from restante.storage.engine import make_engine
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
+from restante_server.jobs.base import TRANSIENT_ERRORS
 from tests.support.databases.per_worker import TestDatabase, tune_engine
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
@@ -117,6 +118,15 @@ def test_deleted_payload_leaves_the_file_of_a_quiet_server(
     clean_up(migrated)
     # Closing the file in this process would release SQLite's locks, so this read comes last.
     assert SECRET.encode() not in file.read_bytes()
+
+
+def test_failure_of_the_driver_is_a_database_error_for_the_job(
+    migrated: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A checkpoint fails on a full disk, and the job must not report that as a bug."""
+    monkeypatch.setattr(sqlite_space, "_READ_FREE_PAGES", "SELECT * FROM missing")
+    with pytest.raises(TRANSIENT_ERRORS):
+        sqlite_space.release_free_pages(migrated)
 
 
 @pytest.fixture
