@@ -342,6 +342,7 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> l
     """Load scheduled events, or those that were cancelled while they were scheduled."""
     due_at, event_id = ScheduledEvent.due_at, ScheduledEvent.event_id
     query = select(*SCHEDULED_COLUMNS).where(ScheduledEvent.recipient_id == page.recipient_id)
+    query = query.with_hint(ScheduledEvent, indexes.SCHEDULED_INDEX_HINT, "mysql")
     if Status.SCHEDULED in statuses:
         query = page.read(query.where(due_at.is_not(None)), due_at, event_id)
     elif Status.CANCELLED in statuses:

@@ -5,7 +5,8 @@ In each test, hundreds of rows have the same value in the key's first column.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -13,16 +14,22 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
+from restante.audit.listing import list_entries
 from restante.bulk import waiting_events
+from restante.ids import new_id
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import Status
-from restante.models.inbox import EventContent, InboxEvent, PublicationKey
-from restante.models.members import Role
+from restante.models.audit import AuditEntry
+from restante.models.inbox import EventContent, InboxEvent, PublicationKey, ScheduledEvent
+from restante.models.members import Member, Role
+from restante.models.questions import Answer
 from restante.operations import copy
+from restante.questions.listing import list_answered
 from restante.reporting.inboxes.inbox_events import list_events
 from restante.reporting.inboxes.overviews import read_inbox
 from restante.reporting.search.event_search import list_tenant_events
@@ -30,13 +37,24 @@ from restante.storage import search_steps
 from restante.storage.clock import database_now
 from restante.storage.search_steps import Resume
 from restante.storage.transaction import Database
-from tests.support.databases.plans import cost_of
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of, freeze_statistics
 from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.all_databases
 
 EVENTS = 2_000
 BATCH_SIZE = 50
+TABLES = (Answer, AuditEntry, EventContent, InboxEvent, PublicationKey, ScheduledEvent)
+
+
+@pytest.fixture(autouse=True)
+def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
+    """Keep outdated statistics, with which MySQL and MariaDB most often choose a bad plan."""
+    names = [model.__tablename__ for model in TABLES]
+    is_sqlite = database.engine.dialect.name == "sqlite"
+    with nullcontext() if is_sqlite else freeze_statistics(database.engine, names):
+        yield
 
 
 def measure_transactions(database: Database, action: Callable[[], object]) -> list[int]:
@@ -145,19 +163,60 @@ def test_every_step_of_a_search(inbox: AgentInbox, monkeypatch: pytest.MonkeyPat
     assert max(measure_transactions(inbox.database, partial(search, in_range))) <= 1.5 * max(costs)
 
 
-@pytest.mark.parametrize("newest_first", [True, False])
-def test_late_page_of_scheduled_events(inbox: AgentInbox, *, newest_first: bool) -> None:
-    operator = schedule_all(inbox)
-    agent = inbox.run(lambda s: read_inbox(s, operator, inbox.agent.public_id)).agent
-    read = partial(list_events, limit=BATCH_SIZE, newest_first=newest_first)
+def assert_pages_are_constant(database: Database, list_page: Callable[..., Any]) -> None:
+    """Read all pages of a list of `EVENTS` items, and compare their costs."""
     pages: list[Any] = []
 
     def read_pages() -> None:
         token = None
         while token or not pages:
-            work = partial(read, admin=operator, agent=agent, status=Status.SCHEDULED, token=token)
-            pages.append(inbox.database.run(work))
+            pages.append(database.run(partial(list_page, limit=BATCH_SIZE, token=token)))
             token = pages[-1].next_token
 
-    assert_constant(measure_transactions(inbox.database, read_pages))
+    assert_constant(measure_transactions(database, read_pages))
     assert sum(len(page.items) for page in pages) == EVENTS
+
+
+@pytest.mark.parametrize("newest_first", [True, False])
+def test_late_page_of_scheduled_events(inbox: AgentInbox, *, newest_first: bool) -> None:
+    operator = schedule_all(inbox)
+    agent = inbox.run(lambda s: read_inbox(s, operator, inbox.agent.public_id)).agent
+    scheduled = partial(list_events, admin=operator, agent=agent, status=Status.SCHEDULED)
+    assert_pages_are_constant(inbox.database, partial(scheduled, newest_first=newest_first))
+
+
+def test_late_page_of_answers(inbox: AgentInbox) -> None:
+    operator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    agent = inbox.run(lambda s: read_inbox(s, operator, inbox.agent.public_id)).agent
+    person = Member(member_id=new_id())
+    answer = {
+        "recipient_id": agent.id,
+        "member_id": person.id,
+        "email": "operator@example.com",
+        "decision": "approved",
+        "summary": "Deploy?",
+        "answered_at": inbox.run(database_now),
+        "reply_hash": bytes(32),
+    }
+    rows = [answer | {"event_id": new_id()} for _ in range(EVENTS)]
+    inbox.run(lambda session: session.execute(insert(Answer), rows))
+    assert_pages_are_constant(
+        inbox.database, partial(list_answered, person=person, inboxes=[agent])
+    )
+
+
+def test_late_page_of_the_audit_log(database: TestDatabase) -> None:
+    chain_id = new_id()
+    entry = {
+        "chain_id": chain_id,
+        "at": database.run(database_now),
+        "actor_kind": "member",
+        "actor_id": "opr_often",
+        "action": "event.redrive",
+        "outcome": "done",
+        "previous_hash": bytes(32),
+        "entry_hash": bytes(32),
+    }
+    rows = [entry | {"number": number, "entry_id": new_id()} for number in range(1, EVENTS + 1)]
+    database.run(lambda session: session.execute(insert(AuditEntry), rows))
+    assert_pages_are_constant(database, partial(list_entries, tenant_id=chain_id))
