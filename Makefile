@@ -132,7 +132,7 @@ collected: venv
 	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
-bench: venv ## Run the benchmarks, in about 90 minutes
+bench: venv ## Run the benchmarks, in a little over two hours
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: size

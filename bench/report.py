@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[1]
 RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
 PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
 CHART = ROOT / "docs/images/performance.svg"
-CALLBACK_SCENARIOS = ("callback_wake", "callback_idle", "callback_hanging")
+CALLBACK_SCENARIOS = ("callback_wake", "callback_idle", "callback_hanging", "callback_timeouts")
 SCENARIOS = (
     "worker",
     "outbox_and_callback",
@@ -32,6 +32,7 @@ SCENARIOS = (
     "noisy_neighbor",
     "snapshot",
     "idle",
+    "month",
 )
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
@@ -74,6 +75,7 @@ def build_files(results: Results) -> dict[Path, str]:
         "noisy_neighbor": format_noisy_neighbor(results["noisy_neighbor"]["results"]),
         "snapshot": format_snapshot(results["snapshot"]["results"]),
         "idle": format_idle(results["idle"]["results"]),
+        "month": format_month(results["month"]["results"]),
         "targets": format_missed_targets(results),
     }
 
