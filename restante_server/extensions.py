@@ -12,7 +12,7 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from flask import Flask, current_app, has_request_context
 from flask_htmx import HTMX
@@ -57,7 +57,7 @@ from restante.reporting.stats.counters import CounterBuffer
 from restante.semaphore import Owner
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
-from restante.storage.engine import configure_engine, defer_write_lock, engine_options
+from restante.storage.engine import configure_engine, engine_options, make_interactive
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
@@ -275,8 +275,11 @@ def _install_database(app: Flask, settings: Settings) -> None:
 
 
 def _prepare_shell() -> dict[str, Any]:
-    """Keep a query in `flask shell` from blocking a server that uses the same SQLite file."""
-    defer_write_lock(db.engine)
+    """Keep a query in `flask shell` from blocking a server that uses the same SQLite file.
+
+    Only `db` gets the interactive engine. Operations that use `Database.run` keep their locking.
+    """
+    cast("dict[str | None, Engine]", db.engines)[None] = make_interactive(db.engine)
     return {}
 
 

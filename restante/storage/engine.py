@@ -98,13 +98,14 @@ def configure_engine(engine: Engine, url: str) -> Engine:
     return engine
 
 
-def defer_write_lock(engine: Engine) -> None:
-    """Make SQLite take its write lock at a transaction's first write, instead of at its start.
+def make_interactive(engine: Engine) -> Engine:
+    """Return a copy of an engine whose SQLite transactions begin only at their first write.
 
-    Use this for interactive work, where a transaction stays open after a query. A write then fails
-    if another connection has written since the transaction's first read. MySQL is not affected.
+    Use this for a session that stays open after a query. Such a transaction would block other
+    writers. Even without the write lock, it would read old data and block checkpoints, so that
+    erased content would stay in the file. MySQL's READ COMMITTED has neither problem.
     """
-    engine.update_execution_options(sqlite_begin="BEGIN DEFERRED")
+    return engine.execution_options(is_interactive=True)
 
 
 def _discard_unusable_connection(context: Any) -> None:
@@ -145,7 +146,10 @@ def _configure_sqlite(engine: Engine) -> Engine:
 
     @event.listens_for(engine, "begin")
     def _on_begin(connection: Any) -> None:
-        begin = connection.get_execution_options().get("sqlite_begin", "BEGIN IMMEDIATE")
-        sqlite_statements.execute(connection, begin, [()])
+        if connection.get_execution_options().get("is_interactive"):
+            # The driver then sends BEGIN IMMEDIATE before the first INSERT, UPDATE or DELETE.
+            connection.connection.driver_connection.isolation_level = "IMMEDIATE"
+        else:
+            sqlite_statements.execute(connection, "BEGIN IMMEDIATE", [()])
 
     return engine
