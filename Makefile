@@ -57,7 +57,7 @@ test-older-mysql: venv ## Repeat the schema, race and upgrade tests on MySQL 8.0
 			tests/databases/migrations tests/databases/races tests/restante/storage $(PYTEST_ARGS) || exit 1; done
 
 # All migrations take about a minute there, and some tests run them twice.
-ON_OCEANBASE := -n0 --backends oceanbase -k oceanbase --timeout 900
+ON_OCEANBASE := -n0 --backends oceanbase -k oceanbase --timeout 900 $(LONG_TESTS)
 
 .PHONY: test-oceanbase
 test-oceanbase: venv ## Repeat the schema and delivery tests on seekdb, the single-node edition of OceanBase

@@ -436,7 +436,7 @@ def test_other_outages_do_not_use_up_the_free_failure(endpoint: Endpoint) -> Non
 
 
 @pytest.mark.long_simulation(reason="Each case sends about 7,000 requests.")
-@pytest.mark.timeout(1_200)
+@pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("status", [None, 502, 503])
 def test_weekend_outage_uses_no_attempt_and_keeps_timelines_short(
     endpoint: Endpoint, status: int | None
