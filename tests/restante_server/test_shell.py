@@ -5,60 +5,130 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
+from sqlalchemy import func, select, text, update
+from sqlalchemy.exc import IntegrityError
 
+from restante.models.accounts import Tenant
+from restante_server.extensions import app_state, db
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.paths import ROOT
 from tests.support.serving import LiveServer
 from tests.support.world import Caller, open_world
 
+LIMIT = select(func.max(Tenant.max_pending))
+SET_LIMIT = update(Tenant).values(max_pending=7)
 
-def test_shell_has_db_and_the_models(database: TestDatabase, tmp_path: Path) -> None:
+
+def write_in_a_savepoint() -> None:
+    with db.session.begin_nested():
+        db.session.execute(SET_LIMIT)
+
+
+def write_an_object() -> None:
+    db.first_or_404(select(Tenant)).max_pending = 7
+    db.session.flush()
+
+
+def write_after_a_with_clause() -> None:
+    sql = f"WITH one AS (SELECT 7 AS n) UPDATE {Tenant.__tablename__} SET max_pending = "
+    db.session.execute(text(f"{sql} (SELECT n FROM one)"))
+
+
+WRITES = [
+    pytest.param(lambda: db.session.execute(SET_LIMIT), id="statement"),
+    write_an_object,
+    write_in_a_savepoint,
+    pytest.param(write_after_a_with_clause, marks=pytest.mark.sqlite_only),
+]
+
+
+@pytest.fixture
+def shell(database: TestDatabase, tmp_path: Path) -> Iterator[dict[str, Any]]:
+    """The names in an open shell."""
     with open_world(database.url, {"instance": tmp_path}) as world, world.app.app_context():
-        names = world.app.make_shell_context()
-        db, tenants = names["db"], names["Tenant"]
-        tenant = db.first_or_404(db.select(tenants).filter_by(name="acme"))
-        tenant.max_pending = 7
-        db.session.commit()
-        assert db.session.scalar(db.select(db.func.max(tenants.max_pending))) == 7
+        yield world.app.make_shell_context()
 
 
-def test_shell_sees_later_changes_and_can_undo_its_own(
-    database: TestDatabase, tmp_path: Path
-) -> None:
-    with open_world(database.url, {"instance": tmp_path}) as world, world.app.app_context():
-        shell = world.app.make_shell_context()
-        db, tenants = shell["db"], shell["Tenant"]
-        limit = db.select(db.func.max(tenants.max_pending))
-        assert db.session.scalar(limit) != 7
+def connect_as_another_program() -> closing[sqlite3.Connection]:
+    return closing(sqlite3.connect(db.engine.url.database, isolation_level=None, timeout=0))
 
-        world.app.extensions["restante"].database.run(
-            lambda session: session.execute(db.update(tenants).values(max_pending=7))
-        )
-        assert db.session.scalar(limit) == 7
 
-        db.session.execute(db.update(tenants).values(max_pending=8))
-        db.session.rollback()
-        assert db.session.scalar(limit) == 7
+def test_shell_has_db_and_the_models(shell: dict[str, Any]) -> None:
+    assert shell["db"] is db
+    assert shell["Tenant"] is Tenant
+
+
+@pytest.mark.usefixtures("shell")
+@pytest.mark.parametrize("write", WRITES)
+def test_write_lasts_only_after_a_commit(write: Callable[[], object]) -> None:
+    changed = select(func.count()).where(Tenant.max_pending == 7)
+
+    write()
+    assert db.session.scalar(changed)
+    db.session.rollback()
+    assert not db.session.scalar(changed)
+
+    write()
+    db.session.commit()
+    assert app_state().database.run(lambda session: session.scalar(changed))
+
+
+@pytest.mark.usefixtures("shell")
+def test_shell_sees_later_changes_while_a_result_is_unread() -> None:
+    unread = db.session.scalars(select(Tenant.max_pending))
+
+    app_state().database.run(lambda session: session.execute(SET_LIMIT))
+
+    assert db.session.scalar(LIMIT) == 7
+    assert unread.fetchmany(1)[0] != 7
+    assert 7 not in list(unread)
 
 
 @pytest.mark.sqlite_only
-def test_select_in_the_shell_does_not_block_a_checkpoint(
-    database: TestDatabase, tmp_path: Path
-) -> None:
+@pytest.mark.usefixtures("shell")
+def test_unread_result_does_not_block_a_checkpoint() -> None:
     """Erased content leaves the database file only at a checkpoint."""
-    with open_world(database.url, {"instance": tmp_path}) as world, world.app.app_context():
-        shell = world.app.make_shell_context()
-        db, tenants = shell["db"], shell["Tenant"]
-        assert db.session.scalars(db.select(tenants)).all()
+    unread = db.session.scalars(select(Tenant))
 
-        with closing(sqlite3.connect(db.engine.url.database, isolation_level=None)) as other:
-            other.execute(f"UPDATE {tenants.__tablename__} SET max_pending = 7")
-            _, logged_pages, copied_pages = other.execute("PRAGMA wal_checkpoint").fetchone()
-        assert copied_pages == logged_pages > 0
+    with connect_as_another_program() as other:
+        other.execute(f"UPDATE {Tenant.__tablename__} SET max_pending = 7")
+        _, logged_pages, copied_pages = other.execute("PRAGMA wal_checkpoint").fetchone()
+
+    assert copied_pages == logged_pages > 0
+    assert unread.all()
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+def test_failed_write_does_not_block_other_writers() -> None:
+    with pytest.raises(IntegrityError):
+        db.session.execute(update(Tenant).values(name=None))
+
+    with connect_as_another_program() as other:
+        assert other.execute(f"UPDATE {Tenant.__tablename__} SET max_pending = 7").rowcount
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+def test_savepoint_takes_the_write_lock_at_once() -> None:
+    """Otherwise, any write of the server after the savepoint's first query would make it fail."""
+    with db.session.begin_nested(), connect_as_another_program() as other:
+        db.session.scalar(LIMIT)
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            other.execute("BEGIN IMMEDIATE")
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+@pytest.mark.parametrize("pragma", ["foreign_keys", "secure_delete"])
+def test_shell_keeps_the_safeguards_of_the_server(pragma: str) -> None:
+    assert db.session.scalar(text(f"PRAGMA {pragma}")) == 1
 
 
 def test_select_in_the_shell_does_not_block_a_sqlite_server(tmp_path: Path) -> None:
