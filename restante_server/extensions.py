@@ -57,7 +57,7 @@ from restante.reporting.stats.counters import CounterBuffer
 from restante.semaphore import Owner
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
-from restante.storage.engine import configure_engine, engine_options, make_interactive
+from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
@@ -73,6 +73,7 @@ from restante_server.fairness.scheduler import (
     use_connection,
 )
 from restante_server.metrics import Metrics
+from restante_server.shell import make_interactive
 from restante_server.streams import OpenStreams
 from restante_server.tracing import make_tracer_provider
 

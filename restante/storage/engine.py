@@ -9,7 +9,7 @@ import sqlite3
 from typing import Any
 from weakref import WeakValueDictionary
 
-from sqlalchemy import Engine, NullPool, create_engine, event
+from sqlalchemy import Engine, create_engine, event
 
 from restante.storage import sqlite_statements
 from restante.storage.clock import register_clock_functions
@@ -20,11 +20,9 @@ from restante.storage.mysql.commit_marks import track_changes
 from restante.storage.mysql.connector import RECYCLE_SECONDS, Connector
 from restante.storage.mysql.failover import PrimaryLocator, reset_pool_on_failover
 from restante.storage.mysql.pool import LimitAwarePool
-from restante.storage.sqlite_shell import ShellConnection
 from restante.storage.url import parse_database_url
 
 POOL_TIMEOUT_SECONDS = 1
-SHELL_BUSY_SECONDS = 5
 # SQLite restarts its write-ahead log after 1,000 pages of 4 KiB, and then truncates it to this size.
 # With a higher limit, erased content could stay in a part of the file that is never overwritten.
 WAL_LIMIT_BYTES = 1_000 * 4_096
@@ -100,23 +98,6 @@ def configure_engine(engine: Engine, url: str) -> Engine:
     return engine
 
 
-def make_interactive(engine: Engine) -> Engine:
-    """Return an engine for the same database whose queries do not disturb a running server.
-
-    Use this for a session that stays open after a query. `restante.storage.sqlite_shell` explains
-    what SQLite needs. MySQL's READ COMMITTED needs nothing, so its engine is returned as it is.
-    """
-    if engine.dialect.name != "sqlite":
-        return engine
-    url = engine.url.render_as_string()
-    options = engine_options(url, busy_seconds=SHELL_BUSY_SECONDS)
-    options["connect_args"]["factory"] = ShellConnection
-    interactive = create_engine(
-        **options, poolclass=NullPool, execution_options={"is_interactive": True}
-    )
-    return configure_engine(interactive, url)
-
-
 def _discard_unusable_connection(context: Any) -> None:
     """Close a connection whose state is in doubt after an error. Handles `handle_error` events.
 
@@ -155,6 +136,7 @@ def _configure_sqlite(engine: Engine) -> Engine:
 
     @event.listens_for(engine, "begin")
     def _on_begin(connection: Any) -> None:
+        # The connections of `flask shell` begin their own transactions.
         if not connection.get_execution_options().get("is_interactive"):
             sqlite_statements.execute(connection, "BEGIN IMMEDIATE", [()])
 

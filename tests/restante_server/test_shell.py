@@ -25,6 +25,10 @@ LIMIT = select(func.max(Tenant.max_pending))
 SET_LIMIT = update(Tenant).values(max_pending=7)
 
 
+def write_a_statement() -> None:
+    db.session.execute(SET_LIMIT)
+
+
 def write_in_a_savepoint() -> None:
     with db.session.begin_nested():
         db.session.execute(SET_LIMIT)
@@ -40,12 +44,8 @@ def write_after_a_with_clause() -> None:
     db.session.execute(text(f"{sql} (SELECT n FROM one)"))
 
 
-WRITES = [
-    pytest.param(lambda: db.session.execute(SET_LIMIT), id="statement"),
-    write_an_object,
-    write_in_a_savepoint,
-    pytest.param(write_after_a_with_clause, marks=pytest.mark.sqlite_only),
-]
+def write_through_the_driver() -> None:
+    db.session.connection().connection.execute(f"UPDATE {Tenant.__tablename__} SET max_pending = 7")
 
 
 @pytest.fixture
@@ -64,9 +64,7 @@ def test_shell_has_db_and_the_models(shell: dict[str, Any]) -> None:
     assert shell["Tenant"] is Tenant
 
 
-@pytest.mark.usefixtures("shell")
-@pytest.mark.parametrize("write", WRITES)
-def test_write_lasts_only_after_a_commit(write: Callable[[], object]) -> None:
+def assert_only_a_commit_keeps(write: Callable[[], None]) -> None:
     changed = select(func.count()).where(Tenant.max_pending == 7)
 
     write()
@@ -77,6 +75,51 @@ def test_write_lasts_only_after_a_commit(write: Callable[[], object]) -> None:
     write()
     db.session.commit()
     assert app_state().database.run(lambda session: session.scalar(changed))
+
+
+@pytest.mark.usefixtures("shell")
+@pytest.mark.parametrize("write", [write_a_statement, write_an_object, write_in_a_savepoint])
+def test_write_lasts_only_after_a_commit(write: Callable[[], None]) -> None:
+    assert_only_a_commit_keeps(write)
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+@pytest.mark.parametrize("write", [write_after_a_with_clause, write_through_the_driver])
+def test_raw_write_lasts_only_after_a_commit(write: Callable[[], None]) -> None:
+    assert_only_a_commit_keeps(write)
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+def test_rollback_undoes_a_write_that_looks_like_a_query() -> None:
+    """SQLite reports result columns for this statement, and no changed rows."""
+    table = Tenant.__tablename__
+    db.session.execute(text(f"ALTER TABLE {table} ADD COLUMN extra INTEGER CHECK (extra > 0)"))
+    db.session.rollback()
+
+    assert "extra" not in db.session.execute(text(f"SELECT * FROM {table}")).keys()  # noqa: SIM118
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+@pytest.mark.parametrize("sql", ["PRAGMA foreign_keys = ON", "DROP TABLE IF EXISTS missing"])
+def test_statement_that_writes_nothing_does_not_freeze_the_data(sql: str) -> None:
+    db.session.execute(text(sql))
+    assert db.session.scalar(LIMIT) != 7
+
+    app_state().database.run(lambda session: session.execute(SET_LIMIT))
+
+    assert db.session.scalar(LIMIT) == 7
+
+
+@pytest.mark.usefixtures("shell")
+def test_result_can_be_closed_after_a_rollback(caplog: pytest.LogCaptureFixture) -> None:
+    unread = db.session.scalars(select(Tenant))
+    db.session.rollback()
+    unread.close()
+
+    assert "Error closing cursor" not in caplog.text
 
 
 @pytest.mark.usefixtures("shell")
