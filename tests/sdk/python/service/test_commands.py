@@ -9,6 +9,7 @@ import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -175,6 +176,13 @@ def test_install_update_and_remove(manager: Manager) -> None:
     assert run_service("remove", "--name", "other").exit_code == 2
     assert run_service("remove").exit_code == 0
     assert (manager.loaded, manager.path.exists()) == ("", False)
+
+
+def test_user_without_a_name_can_install() -> None:
+    with patch("getpass.getuser", side_effect=KeyError):
+        result = run_service("install", *LISTEN)
+    assert result.exit_code == 0
+    assert "Installed" in result.stdout
 
 
 def test_status_reports_each_kind_of_problem(manager: Manager) -> None:

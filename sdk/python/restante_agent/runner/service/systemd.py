@@ -6,6 +6,7 @@ import getpass
 import json
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from restante_agent.errors import ConfigurationError
@@ -128,9 +129,10 @@ class SystemdService(UserService):
         return ["journalctl", "--user-unit", self._unit, "-n", str(LOG_LINES)]
 
     def describe_lifetime(self) -> str:
-        shown = query_program("loginctl", "show-user", getpass.getuser(), "--property=Linger")
-        if "Linger=yes" in (shown or ""):
-            return "The service starts at boot, and keeps running after you log out."
+        with suppress(KeyError, OSError):  # The user ID has no name.
+            shown = query_program("loginctl", "show-user", getpass.getuser(), "--property=Linger")
+            if "Linger=yes" in (shown or ""):
+                return "The service starts at boot, and keeps running after you log out."
         return (
             "The service runs only while you are logged in. To start it at boot and keep it"
             " running, run `loginctl enable-linger`."
