@@ -13,6 +13,7 @@ from flask import before_render_template, template_rendered
 from sqlalchemy import event
 
 from blueprints.console.inboxes.agent import EVENTS_PER_PAGE
+from blueprints.console.inboxes.events import SLOW_WAIT
 from restante.models.members import Role
 from restante.reporting.stats.series import RANGES
 from restante.storage.repeated_select import RepeatedSelect
@@ -175,6 +176,8 @@ def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> 
     thread_paths = [f"/events/{task_id}", f"/conversations?correlation_id={task_id}"]
     assert [browser.get(path).status_code for path in thread_paths] == [200, 200]
     add_rows("second")
+    # After this wait, an event's page also reads the audit log. Both counts must include that.
+    world.pass_time(SLOW_WAIT.total_seconds())
     event.listen(engine := world.state.database.engine, "before_cursor_execute", note_statement)
     with (
         patch.object(RepeatedSelect, "rows_for_each", count_as_one),
