@@ -5,7 +5,10 @@ The server and every command connect through this module. `restante.storage.url`
 
 from __future__ import annotations
 
+import os
 import sqlite3
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -117,6 +120,13 @@ def _discard_unusable_connection(context: Any) -> None:
 
 
 def _configure_sqlite(engine: Engine) -> Engine:
+    @event.listens_for(engine, "do_connect")
+    def _create_private_file(_dialect: Any, _record: Any, cargs: Any, _cparams: Any) -> None:
+        # SQLite would create a file that other users can read. An existing file must not be opened
+        # here, because closing it would release this process's locks. SQLite reports other errors.
+        with suppress(OSError):
+            Path(os.path.realpath(cargs[0])).touch(mode=0o600, exist_ok=False)
+
     @event.listens_for(engine, "connect")
     def _on_connect(connection: sqlite3.Connection, record: Any) -> None:
         record.info[sqlite_statements.IS_OWN] = True
