@@ -1,8 +1,9 @@
 """Connect `flask shell`, whose session stays open while a person types, to a SQLite file.
 
-A write begins a transaction, which lasts until a commit or rollback. Any other statement holds
-nothing once it has returned. An open transaction or an unread result would keep old data in view
-and block checkpoints, so that erased content would stay in the file.
+A write, a savepoint or BEGIN takes the write lock, and holds it until a commit or rollback. Any
+other statement holds nothing once it has returned. A read transaction or an unread result would
+keep old data in view and block checkpoints, so that erased content would stay in the file. In
+autocommit mode, statements run unchanged.
 
 SQLite decides what a write is: each statement is first tried with `PRAGMA query_only`. The driver's
 own implicit transactions go by the first word, and miss a write that follows WITH or SAVEPOINT.
@@ -16,7 +17,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Self
 
-from sqlalchemy import Engine, NullPool, create_engine
+from sqlalchemy import Engine, NullPool, create_engine, event
 
 from restante.storage.engine import configure_engine, engine_options
 
@@ -32,11 +33,17 @@ def make_interactive(engine: Engine) -> Engine:
         return engine
     url = engine.url.render_as_string()
     options = engine_options(url, busy_seconds=BUSY_SECONDS)
-    options["connect_args"]["factory"] = ShellConnection
+    options["connect_args"].update(factory=ShellConnection, isolation_level=None)
     interactive = create_engine(
         **options, poolclass=NullPool, execution_options={"is_interactive": True}
     )
-    return configure_engine(interactive, url)
+    configure_engine(interactive, url)
+
+    @event.listens_for(interactive, "connect")
+    def _leave_autocommit_mode(connection: ShellConnection, _record: Any) -> None:
+        connection.isolation_level = "IMMEDIATE"
+
+    return interactive
 
 
 class ShellCursor(sqlite3.Cursor):
@@ -69,18 +76,19 @@ class ShellCursor(sqlite3.Cursor):
         self._rows = iter(())
 
     def _run(self, sql: str, statement: Callable[[], object]) -> None:
-        if self.connection.in_transaction:
+        if self.connection.in_transaction or self.connection.isolation_level is None:
             self._read_all(statement)
-        # SQLite allows a savepoint in a read-only connection, but it is there to enclose writes.
-        elif sql.startswith("SAVEPOINT") or not self._try_read_only(statement):
-            self._begin_with(statement)
+        elif not self._try_read_only(statement):
+            super().execute("BEGIN IMMEDIATE")
+            if not sql.lstrip().upper().startswith("BEGIN"):
+                self._run_first(statement)
 
     def _read_all(self, statement: Callable[[], object]) -> None:
         statement()
         self._rows = iter(super().fetchall())
 
     def _try_read_only(self, statement: Callable[[], object]) -> bool:
-        """Run a statement and return True, or return False if it would write."""
+        """Run a statement and return True, or return False if it writes or begins a transaction."""
         plain = sqlite3.Cursor(self.connection)
         plain.execute("PRAGMA query_only = ON")
         try:
@@ -91,11 +99,12 @@ class ShellCursor(sqlite3.Cursor):
             raise
         finally:
             plain.execute("PRAGMA query_only = OFF")
-        return True
+        has_begun = self.connection.in_transaction
+        self.connection.rollback()
+        return not has_begun
 
-    def _begin_with(self, statement: Callable[[], object]) -> None:
-        """Take the write lock and run a statement. If it fails, release the lock again."""
-        super().execute("BEGIN IMMEDIATE")
+    def _run_first(self, statement: Callable[[], object]) -> None:
+        """Run the first statement of a transaction. If it fails, release the write lock again."""
         try:
             self._read_all(statement)
         except BaseException:
@@ -105,6 +114,10 @@ class ShellCursor(sqlite3.Cursor):
 
 class ShellConnection(sqlite3.Connection):
     """A connection that runs its statements on `ShellCursor` objects."""
+
+    # SQLAlchemy sets this to None for autocommit mode. It hides the driver's attribute, so that
+    # the driver never begins a transaction by itself.
+    isolation_level: Any = None
 
     def cursor(self, factory: Any = ShellCursor) -> Any:
         return super().cursor(factory)

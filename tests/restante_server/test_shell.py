@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import func, select, text, update
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy.exc import IntegrityError, ProgrammingError
 
 from restante.models.accounts import Tenant
 from restante_server.extensions import app_state, db
@@ -42,6 +42,12 @@ def write_an_object() -> None:
 def write_after_a_with_clause() -> None:
     sql = f"WITH one AS (SELECT 7 AS n) UPDATE {Tenant.__tablename__} SET max_pending = "
     db.session.execute(text(f"{sql} (SELECT n FROM one)"))
+
+
+def write_in_a_raw_savepoint() -> None:
+    db.session.execute(text("savepoint trial"))
+    db.session.execute(SET_LIMIT)
+    db.session.execute(text("release trial"))
 
 
 def write_through_the_driver() -> None:
@@ -85,9 +91,29 @@ def test_write_lasts_only_after_a_commit(write: Callable[[], None]) -> None:
 
 @pytest.mark.sqlite_only
 @pytest.mark.usefixtures("shell")
-@pytest.mark.parametrize("write", [write_after_a_with_clause, write_through_the_driver])
+@pytest.mark.parametrize(
+    "write", [write_after_a_with_clause, write_through_the_driver, write_in_a_raw_savepoint]
+)
 def test_raw_write_lasts_only_after_a_commit(write: Callable[[], None]) -> None:
     assert_only_a_commit_keeps(write)
+
+
+@pytest.mark.usefixtures("shell")
+def test_write_in_autocommit_mode_lasts_without_a_commit() -> None:
+    with db.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.execute(SET_LIMIT)
+
+    assert db.session.scalar(LIMIT) == 7
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+def test_vacuum_works_in_autocommit_mode(tmp_path: Path) -> None:
+    copy = tmp_path / "copy.db"
+    with db.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.execute(text("VACUUM INTO :file"), {"file": str(copy)})
+
+    assert copy.stat().st_size > 0
 
 
 @pytest.mark.sqlite_only
@@ -165,6 +191,26 @@ def test_savepoint_takes_the_write_lock_at_once() -> None:
         db.session.scalar(LIMIT)
         with pytest.raises(sqlite3.OperationalError, match="locked"):
             other.execute("BEGIN IMMEDIATE")
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+@pytest.mark.parametrize("sql", ["begin", "BEGIN IMMEDIATE", "/* Try it. */ savepoint trial"])
+def test_raw_transaction_holds_the_write_lock_until_a_rollback(sql: str) -> None:
+    db.session.execute(text(sql))
+
+    with connect_as_another_program() as other:
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            other.execute("BEGIN IMMEDIATE")
+        db.session.rollback()
+        other.execute("BEGIN IMMEDIATE")
+
+
+@pytest.mark.sqlite_only
+@pytest.mark.usefixtures("shell")
+def test_several_statements_in_one_string_are_rejected() -> None:
+    with pytest.raises(ProgrammingError, match="one statement at a time"):
+        db.session.execute(text(f"BEGIN; UPDATE {Tenant.__tablename__} SET max_pending = 7"))
 
 
 @pytest.mark.sqlite_only
