@@ -388,8 +388,8 @@ class Settings(BaseSettings):
         return self
 
 
-class BackupSettings(Settings):
-    """The settings for backing up and restoring, which leave a missing secret key empty."""
+class KeyOptionalSettings(Settings):
+    """Settings that leave a missing secret key empty, instead of creating or requiring one."""
 
     needs_secret_key = False
 

@@ -34,11 +34,12 @@ from restante_server.cli.transactions import (
     COMMAND_READ_TIMEOUT_SECONDS,
     check_url_option,
     command_audit_context,
+    load_installed_settings,
     open_database,
     open_engine,
     require_database,
 )
-from restante_server.config import PUBLIC_URL_FILE, BackupSettings, Settings, load_settings
+from restante_server.config import PUBLIC_URL_FILE, KeyOptionalSettings, Settings, load_settings
 from restante_server.escaping import escape_unprintable
 
 
@@ -133,7 +134,7 @@ def db_restored() -> None:
     of every inbox, so that agents reload their state. It also signs out all devices and members. On
     SQLite, stop the server first. Other servers answer 503 until the command has finished.
     """
-    settings = load_settings(BackupSettings)
+    settings = load_settings(KeyOptionalSettings)
     if settings.embedded:
         require_database(settings)
     warn_if_default_database(settings)
@@ -161,7 +162,7 @@ def db_copy(url: str) -> None:
     first. The copy keeps all IDs and counters, and does not change the source database. If the
     copy is interrupted, run the command again to resume it.
     """
-    settings = load_settings()
+    settings = load_installed_settings()
     target_settings = settings.model_copy(update={"database_url": check_url_option("--to", url)})
     if _database_identity(settings) == _database_identity(target_settings):
         raise CopyError(
@@ -257,7 +258,7 @@ def upgrade_schema(settings: Settings) -> str | None:
 
 
 def _load_sqlite_settings() -> Settings:
-    settings = load_settings(BackupSettings)
+    settings = load_settings(KeyOptionalSettings)
     if not settings.embedded:
         raise click.UsageError(
             f"This command is for SQLite, but the database is {settings.redacted_database_url}. "

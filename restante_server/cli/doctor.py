@@ -54,7 +54,14 @@ from restante_server.cli.output import print_result
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.cli.public_url import find_public_url
 from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
-from restante_server.config import Settings, SettingsError, is_loopback, load_settings
+from restante_server.cli.transactions import is_database_missing
+from restante_server.config import (
+    KeyOptionalSettings,
+    Settings,
+    SettingsError,
+    is_loopback,
+    load_settings,
+)
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import list_unknown_variables
 from restante_server.run_dir import run_folder
@@ -238,12 +245,14 @@ class Doctor:
         if self.url is not None:
             self.findings += check_proxy(self.url, environ, patient=self.patient)
         try:
-            settings = load_settings()
+            settings = load_settings(KeyOptionalSettings)
+            if not is_database_missing(settings):
+                settings = load_settings()  # This can create a secret key.
         except SettingsError as error:
             self.findings += [Finding.fatal("settings", message) for message in error.errors]
             return
         self.database = settings.redacted_database_url
-        if settings.embedded and not settings.database_file.exists():
+        if is_database_missing(settings):
             message = (
                 f"The SQLite file {settings.database_file} does not exist. Change to the server's "
                 "folder, or set RESTANTE_INSTANCE. For a new installation, run `restante db upgrade`."

@@ -16,8 +16,12 @@ from restante.storage.transaction import Database
 from restante_server.cli.base import Group
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
-from restante_server.cli.transactions import command_audit_context, open_database, run
-from restante_server.config import load_settings
+from restante_server.cli.transactions import (
+    command_audit_context,
+    load_installed_settings,
+    open_database,
+    run,
+)
 
 
 @click.group(cls=Group)
@@ -38,7 +42,7 @@ def keys_rotate(emergency: str | None) -> None:
     The server starts to sign with the new keys after five and a half minutes. The old keys remain
     valid for verification until everything they signed has expired.
     """
-    secret_keys, audit = load_settings().secret_keys, command_audit_context()
+    secret_keys, audit = load_installed_settings().secret_keys, command_audit_context()
     if emergency is None:
         rotation = run(rotate_keys, secret_keys, audit=audit)
     else:
@@ -88,7 +92,7 @@ def secrets_rotate() -> None:
     command is interrupted, run it again to resume. It exits with status 1 if neither key can
     decrypt a value.
     """
-    secret_keys = load_settings().secret_keys
+    secret_keys = load_installed_settings().secret_keys
     with open_database() as database, Progress("Re-encrypting", unit="values") as progress:
         columns = {
             str(column): _reencrypt_column(database, column, secret_keys, progress)

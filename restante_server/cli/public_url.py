@@ -7,7 +7,13 @@ from pathlib import Path
 
 from restante.operations.instance_dir import write_private
 from restante.storage.url import parse_database_url
-from restante_server.config import DEFAULT_PUBLIC_URL, Settings, check_origin, load_settings
+from restante_server.config import (
+    DEFAULT_PUBLIC_URL,
+    KeyOptionalSettings,
+    Settings,
+    check_origin,
+    load_settings,
+)
 
 
 def save_public_url(settings: Settings) -> None:
@@ -17,7 +23,7 @@ def save_public_url(settings: Settings) -> None:
 
 def find_public_url(settings: Settings | None = None) -> str | None:
     """Return the configured URL, or else the URL of the last local server on this database."""
-    settings = settings or load_settings()
+    settings = settings or load_settings(KeyOptionalSettings)
     if settings.has_public_url:
         return settings.public_url
     try:

@@ -35,6 +35,7 @@ from restante_server.cli.base import command
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
 from restante_server.cli.output import format_result
 from restante_server.cli.public_url import save_public_url
+from restante_server.cli.transactions import load_installed_settings
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.demo.ports import is_local_only, open_demo_ports
@@ -147,6 +148,8 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     The server also runs background maintenance, unless RESTANTE_MAINTENANCE is off.
     """
     host = normalize_host(host)
+    if not demo:
+        load_installed_settings()
     settings, port = load_serve_settings(host, port)
     configure_logging(settings.log_format)
     check_environment()

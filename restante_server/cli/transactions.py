@@ -25,7 +25,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante.storage.url import check_database_url
 from restante_server.app_root import MIGRATIONS
-from restante_server.config import BackupSettings, Settings, load_settings
+from restante_server.config import KeyOptionalSettings, Settings, load_settings
 from restante_server.engine_context import build_engine_context
 
 COMMAND_READ_TIMEOUT_SECONDS = 3600
@@ -76,9 +76,7 @@ def get_admin_caller(session: Session, tenant: str) -> AdminCaller:
 @contextmanager
 def open_database(settings: Settings | None = None) -> Iterator[Database]:
     """Open the configured database, check its schema, and close its connections afterwards."""
-    if settings is None:
-        require_database(load_settings(BackupSettings))  # Other settings would create a secret key.
-        settings = load_settings()
+    settings = settings or load_installed_settings()
     with open_engine(settings) as engine:
         migrate.check(engine, MIGRATIONS)
         database = Database(engine, context=build_engine_context(settings), marks_commits=True)
@@ -86,9 +84,26 @@ def open_database(settings: Settings | None = None) -> Iterator[Database]:
         yield database
 
 
+def load_installed_settings() -> Settings:
+    """Load the settings, but fail before that creates a secret key for a missing database.
+
+    A stray key would be mistaken for the saved one when a backup is restored to this folder.
+    """
+    require_database(load_settings(KeyOptionalSettings))
+    return load_settings()
+
+
+def is_database_missing(settings: Settings) -> bool:
+    """Return whether the SQLite file is known not to exist."""
+    try:
+        return settings.embedded and not settings.database_file.exists()
+    except OSError:  # The next use of the folder reports that it cannot be read.
+        return False
+
+
 def require_database(settings: Settings) -> None:
     """Fail if the SQLite file does not exist, as when a command runs in the wrong folder."""
-    if settings.embedded and not settings.database_file.exists():
+    if is_database_missing(settings):
         raise click.ClickException(
             f"There is no database at {settings.database_file}. Change to the server's data "
             "folder, or set RESTANTE_INSTANCE or RESTANTE_DATABASE_URL as for the server. For a "

@@ -187,6 +187,7 @@ def test_serve_refuses_a_host_that_it_cannot_listen_on(
 ) -> None:
     monkeypatch.setenv("RESTANTE_PUBLIC_URL", "https://restante.example")
     monkeypatch.setattr(serve, "configure_logging", lambda _: None)
+    load_settings().database_file.touch()
     result = CliRunner().invoke(main, ["serve", "--host", host], catch_exceptions=False)
     assert result.exit_code == 1
     assert result.stderr.startswith("Error: --host is ")

@@ -171,11 +171,13 @@ def test_doctor_reports_startup_problems_and_warnings(sqlite_command: RestanteCo
 )
 def test_serve_rejects_invalid_setup_before_listening(
     sqlite_command: RestanteCommand,
+    tmp_path: Path,
     settings: dict[str, str],
     words: tuple[str, ...],
     expected: str,
 ) -> None:
     sqlite_command.environment |= settings
+    (tmp_path / "mail.db").touch()
     result = sqlite_command.run("serve", "--port", "1", *words)
     assert result.returncode == 1
     assert expected in result.stderr

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from pathlib import Path
 from typing import Any
@@ -58,12 +59,42 @@ def test_init_sets_up_the_current_folder(monkeypatch: pytest.MonkeyPatch) -> Non
     assert config.load_settings().public_url == "https://other.example.com"
 
 
-@pytest.mark.parametrize("words", ["db backup nightly.db", "tenant list", "audit verify"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "db backup nightly.db",
+        "db copy --to sqlite:///copy.db",
+        "tenant list",
+        "audit verify",
+        "keys rotate",
+        "secrets rotate",
+        "maintain --once",
+        "serve",
+    ],
+)
 def test_command_in_the_wrong_folder_fails_and_creates_nothing(words: str, tmp_path: Path) -> None:
+    """A new secret key would be mistaken for the saved one when a backup is restored there."""
     result = run(words)
     assert result.exit_code == 1
     assert f"There is no database at {tmp_path}" in result.output
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("words", ["doctor", "egress check https://127.0.0.1/"])
+def test_check_in_the_wrong_folder_creates_nothing(words: str, tmp_path: Path) -> None:
+    assert run(words).exit_code == 1
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("words", ["doctor", "serve", "tenant list"])
+def test_unreadable_folder_is_not_reported_as_a_missing_database(
+    words: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:  # A folder's mode would not stop root.
+        patch.setattr(Path, "exists", Mock(side_effect=PermissionError(errno.EACCES, "Denied")))
+        result = run(words)
+    assert result.exit_code == 1
+    assert "but must be a folder" in result.output
 
 
 def test_repeated_init_changes_nothing_whatever_its_arguments() -> None:
