@@ -6,10 +6,22 @@
 set -eu
 
 settings=/etc/restante/restante.env
+# Each installation gets its own folder, so that a running server keeps its files until its restart.
+# The link /opt/restante/bin points to the active one.
+releases=/opt/restante/releases
+release=
+unfinished_dump=
+hint=
 
 fail() {
     echo "$1" >&2
     exit 1
+}
+
+clean_up() {
+    rm -f "$unfinished_dump"
+    [ "$(readlink /opt/restante/bin)" = "$release/bin" ] || rm -rf "$release"
+    [ -z "$hint" ] || echo "$hint" >&2
 }
 
 create_database() {
@@ -38,18 +50,21 @@ restore_dump() {
     # No server may start before `db restored` has succeeded, not even after a reboot.
     systemctl daemon-reload
     systemctl disable --now --quiet restante
-    trap 'echo "The restore has not finished. Fix the error, and run the same command again." >&2' EXIT
+    hint="The restore has not finished. Fix the error, and run the same command again."
+    activate_release
     if [ -n "$(mariadb restante --execute 'SHOW TABLES')" ]; then
         replaced=$(mktemp /var/backups/restante-replaced-XXXXXX.sql)
+        unfinished_dump=$replaced
         mariadb-dump --single-transaction --hex-blob restante >"$replaced"
+        unfinished_dump=
         echo "Saved the present database as $replaced. Delete it when you no longer need it."
     fi
     mariadb --execute 'DROP DATABASE restante'
     create_database
     mariadb restante <"$1"
-    /usr/local/bin/restante db upgrade
-    /usr/local/bin/restante db restored
-    trap - EXIT
+    run_new_release db upgrade
+    run_new_release db restored
+    hint=
 }
 
 create_settings() {
@@ -73,11 +88,33 @@ install_server() {
         chown -R restante: /var/lib/restante
     fi
     install -d -m 700 -o restante -g restante /var/lib/restante /run/restante
-    python3 -m venv /opt/restante
-    /opt/restante/bin/pip install --quiet --require-hashes -r requirements.lock
-    /opt/restante/bin/pip install --quiet --no-deps --no-build-isolation .
+    mkdir -p "$releases"
+    release=$(mktemp -d "$releases/$(date +%F)-XXXXXX")
+    chmod 755 "$release"
+    python3 -m venv "$release"
+    "$release/bin/pip" install --quiet --require-hashes -r requirements.lock
+    "$release/bin/pip" install --quiet --no-deps --no-build-isolation .
+    if /opt/restante/bin/python -I -c 'import opentelemetry.exporter.otlp' 2>/dev/null; then
+        "$release/bin/pip" install --quiet --no-build-isolation '.[server,otel]'
+    fi
     install deploy/systemd/restante /usr/local/bin/
+    [ -e /opt/restante/bin ] || activate_release
+}
+
+run_new_release() {
+    RELEASE_PROGRAM=$release/bin/restante /usr/local/bin/restante "$@"
+}
+
+activate_release() {
+    # An earlier script installed directly into /opt/restante.
+    [ -L /opt/restante/bin ] || rm -rf /opt/restante/bin
+    ln -sfn "$release/bin" /opt/restante/bin
     install -m 644 deploy/systemd/restante.service /etc/systemd/system/
+}
+
+delete_other_releases() {
+    find "$releases" -mindepth 1 -maxdepth 1 ! -path "$release" -exec rm -rf {} +
+    rm -rf /opt/restante/lib /opt/restante/lib64 /opt/restante/include /opt/restante/pyvenv.cfg
 }
 
 wait_until_ready() {
@@ -119,15 +156,22 @@ fi
 chmod 600 "$settings"
 
 echo "Installing Restante in /opt/restante."
+trap clean_up EXIT
+trap 'exit 1' HUP INT TERM
 install_server
 if [ -n "$dump" ]; then
     restore_dump "$dump"
 else
-    /usr/local/bin/restante db upgrade
+    run_new_release db upgrade
 fi
-/usr/local/bin/restante doctor
+run_new_release doctor
+activate_release
 systemctl daemon-reload
 systemctl enable --quiet restante
 systemctl restart restante
+if systemctl is-active --quiet restante-maintain; then
+    systemctl restart restante-maintain
+fi
 wait_until_ready
+delete_other_releases
 echo "Started restante.service. Its settings are in $settings."

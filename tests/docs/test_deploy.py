@@ -90,7 +90,7 @@ def test_command_wrapper_has_the_user_and_settings_of_the_unit() -> None:
     assert f" -- {values['Service.User'][0]} " in wrapper
     assert f"export {values['Service.Environment'][0]} " in wrapper
     assert f"\ndone <{values['Service.EnvironmentFile'][0]}\n" in wrapper
-    assert f"{values['Service.ExecStart'][0].split()[0]} " in wrapper
+    assert f":-{values['Service.ExecStart'][0].split()[0]}}}" in wrapper
 
 
 def test_install_script_names_existing_files_and_settings() -> None:

@@ -126,6 +126,22 @@ def root(tmp_path: Path) -> Iterator[Path]:
     shutil.rmtree(folder.parent)
 
 
+def check_failed_backup(server: Container) -> None:
+    """Run the daily dump on a disk that is too small for it."""
+    server.run("mount -t tmpfs -o size=16k tmpfs /var/backups/restante")
+    server.run("! /etc/cron.daily/restante-backup")
+    assert not server.run("ls -A /var/backups/restante", "umount /var/backups/restante")
+
+
+def check_failed_upgrade(server: Container) -> None:
+    """Install a release whose migration fails. The active one must stay as it is."""
+    describe = "readlink /opt/restante/bin; ls /opt/restante/releases"
+    before, broken = server.run(describe), "migrations/versions/9999_broken.py"
+    server.run(f"echo 'raise SystemExit(1)' > {broken}", "deploy/systemd/install.sh", status=1)
+    assert server.run(f"rm {broken}", describe) == before
+    server.run("systemctl restart restante", WAIT_FOR_SERVER)
+
+
 def test_guide_leads_to_a_server_that_survives_an_upgrade_a_reboot_and_its_loss(
     root: Path, tmp_path: Path
 ) -> None:
@@ -145,7 +161,10 @@ def test_guide_leads_to_a_server_that_survives_an_upgrade_a_reboot_and_its_loss(
         assert not server.run("find ~/*.env /etc/restante/* /var/backups/restante -perm /077")
 
         assert "another host name" in server.run("deploy/systemd/install.sh other", status=1)
+        check_failed_backup(server)
+        check_failed_upgrade(server)
         server.run(ADD_PRIVATE_CA, "deploy/systemd/install.sh", WAIT_FOR_SERVER)
+        assert len(server.run("ls /opt/restante/releases").split()) == 1
         server.run(EMPTY_DATABASE, read_commands("Restore MySQL or MariaDB", "upgrade-and-back-up"))
 
     (dump,) = (root / "var/backups/restante").glob("*.sql")
@@ -164,7 +183,7 @@ def test_guide_leads_to_a_server_that_survives_an_upgrade_a_reboot_and_its_loss(
         assert "Saved the present database" in server.run(f"{restore} ~/restante.sql")
 
     with boot(root, tmp_path / "second-boot.log") as server:
-        assert "order from shop" in server.run(WAIT_FOR_SERVER, RECEIVE)
+        assert "order from shop" in server.run(WAIT_FOR_SERVER, INSTALL_SDK, RECEIVE)
         server.run("echo 'A=b&c $d' >> /etc/restante/restante.env", "restante agent list")
         add_export = "echo 'export A=b' >> /etc/restante/restante.env"
         assert "without export" in server.run(add_export, "restante agent list", status=1)
