@@ -23,8 +23,10 @@ from blueprints.public.static_files import serve_static
 from restante import __version__
 from restante_server import extensions, migrate
 from restante_server.app_root import APP_ROOT, MIGRATIONS
-from restante_server.config import Settings, load_settings
+from restante_server.app_startup import load_app_settings
+from restante_server.config import Settings
 from restante_server.demo.ports import DemoPorts
+from restante_server.release import TemplateLoader
 from restante_server.serving.forwarded import ForwardedMiddleware
 from restante_server.templating import StripIndentation
 
@@ -52,14 +54,16 @@ def create_app(
     local_demo: DemoPorts | None = None,
     with_migrate: bool = True,
 ) -> Flask:
-    """Create the application. Without `settings`, load them from the environment.
+    """Create the application. Without `settings`, load them and check their secret key.
 
     With `local_demo`, browsers on this machine skip re-authentication, and callbacks may use its
     ports. It is not a setting, so that no environment variable can turn it on. `with_migrate` adds
     Flask-Migrate, which `restante serve` leaves out to start sooner.
     """
-    settings = settings or load_settings()
+    is_checked = settings is not None
+    settings = settings or load_app_settings()
     app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
+    app.jinja_loader = TemplateLoader()
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
     app.config["LOCAL_DEMO"] = local_demo is not None
@@ -73,7 +77,7 @@ def create_app(
     # Show the fields of JSON examples in the same order as the API returns them.
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
     app.jinja_env.add_extension(StripIndentation)
-    state = extensions.install(app, settings, local_demo)
+    state = extensions.install(app, settings, local_demo, is_checked=is_checked)
     if with_migrate:
         migrate.init_app(app, extensions.db, MIGRATIONS)
     install_admission(app, is_public)

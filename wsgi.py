@@ -10,27 +10,28 @@ from gevent import monkey
 
 monkey.patch_all()
 
-from contextlib import suppress
-
-import click
-from flask.cli import ScriptInfo
-from sqlalchemy.exc import DBAPIError
+import threading
+from pathlib import Path
 
 from app import create_app
-from restante_server.cli.transactions import open_engine_on
+from restante_server.app_startup import is_flask_command
 from restante_server.jobs.runtime import Runtime
 from restante_server.logs import configure_logging
+from restante_server.release import import_lazy_modules
 from restante_server.run_dir import run_folder
 
 app = create_app()
 _state = app.extensions["restante"]
 configure_logging(_state.settings.log_format)
 
+
+def _start_jobs(folder: Path) -> None:
+    _state.database_check.wait()
+    Runtime(_state, folder).start()
+
+
 # The `flask` command imports this module too. Jobs must not run during `flask db migrate`.
-_command = click.get_current_context(silent=True)
-if _command is None or _command.find_object(ScriptInfo) is None or _command.info_name == "run":
-    # This refuses an unsupported database. If it is only unreachable, requests get 503 meanwhile.
-    with suppress(DBAPIError), open_engine_on(_state.settings.database_url):
-        pass
-    runtime = Runtime(_state, run_folder(_state.settings.database_url))
-    runtime.start()
+if not is_flask_command():
+    import_lazy_modules()
+    _folder = run_folder(_state.settings.database_url)
+    threading.Thread(target=_start_jobs, args=[_folder], daemon=True).start()

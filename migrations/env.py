@@ -17,6 +17,7 @@ from sqlalchemy.dialects import mysql
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.models.types import ConvertedText
+from restante.operations.instance_dir import make_folder
 from restante.storage import migrate
 from restante.storage.diagnostics import check_connection, check_server
 from restante.storage.upgrade import JOURNAL_TABLE, VERSION_TABLE, Journal, exclusive_transaction
@@ -92,7 +93,10 @@ def run(connection: sa.Connection) -> None:
         context.run_migrations()
 
 
-with exclusive_transaction(current_app.extensions["migrate"].db.engine) as locked:
+engine = current_app.extensions["migrate"].db.engine
+if engine.dialect.name == "sqlite":
+    make_folder(Path(engine.url.database).parent)
+with exclusive_transaction(engine) as locked:
     run(locked)
 # The test of the row locks needs a row, which a new database has only now.
 check_server(locked.engine).require_supported()

@@ -22,9 +22,8 @@ class DecryptionFailed(RestanteError):
     def __init__(self, detail: str | None = None) -> None:
         super().__init__(
             detail
-            or "The stored secrets were encrypted with a different key. Put that key in "
-            "RESTANTE_SECRET_KEY or RESTANTE_SECRET_KEY_PREVIOUS, or restore secret.key in the "
-            "instance folder."
+            or "A stored secret was encrypted with a different key. Put that key in "
+            "RESTANTE_SECRET_KEY or RESTANTE_SECRET_KEY_PREVIOUS, and restart the server."
         )
 
 

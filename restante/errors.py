@@ -217,6 +217,10 @@ class CallbackConflict(RestanteError):
     """The request conflicts with the callback's status or with another callback of the agent."""
 
 
+class TrialRestore(CallbackConflict):
+    """This server runs on a trial restore of a backup, so it sends no callbacks or notifications."""
+
+
 class ScheduleExists(RestanteError):
     """You already have a schedule with this name."""
 

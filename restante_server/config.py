@@ -14,11 +14,12 @@ from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, ClassVar, Literal, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 from urllib.parse import urlsplit
 
 from pydantic import (
     Field,
+    PrivateAttr,
     SecretStr,
     ValidationError,
     ValidationInfo,
@@ -38,12 +39,7 @@ from restante.context import SessionTimeouts
 from restante.egress import policy
 from restante.egress.connection import create_tls_context, parse_proxy
 from restante.members import oidc_settings
-from restante.operations.instance_dir import (
-    SECRET_FILE,
-    InstanceError,
-    describe_unusable_folder,
-    load_or_create_secret,
-)
+from restante.operations.instance_dir import describe_unusable_folder
 from restante.storage.url import check_database_url, parse_database_url
 from restante_server.environment import PREFIX, SettingsError, list_unknown_variables, read_settings
 
@@ -84,7 +80,7 @@ class Settings(BaseSettings):
     model_config = SettingsConfigDict(
         frozen=True, extra="ignore", validate_default=False, hide_input_in_errors=True
     )
-    needs_secret_key: ClassVar[bool] = True
+    _is_trial: bool = PrivateAttr(default=False)
 
     instance: Path = Field(default_factory=lambda: Path.cwd() / "instance")
     database_url: str = ""
@@ -167,9 +163,20 @@ class Settings(BaseSettings):
 
     @property
     def secret_keys(self) -> tuple[str, ...]:
-        """The current key, followed by the previous key if set, which only decrypts."""
+        """The current key, and then the previous key, which only decrypts. Empty without a key."""
         keys = (self.secret_key.get_secret_value(), self.secret_key_previous.get_secret_value())
-        return tuple(key for key in keys if key)
+        return tuple(key for key in keys if key and self.secret_key)
+
+    @property
+    def is_trial(self) -> bool:
+        """Whether the database is a trial restore. The database says so, and no variable does."""
+        return self._is_trial
+
+    def for_trial(self) -> Settings:
+        """Return a copy of these settings for a database that is a trial restore."""
+        settings = self.model_copy()
+        settings._is_trial = True  # noqa: SLF001 - It is an instance of this class.
+        return settings
 
     @property
     def egress_policy(self) -> policy.Policy:
@@ -369,29 +376,7 @@ class Settings(BaseSettings):
                 "RESTANTE_MAINTENANCE=off is not supported with SQLite, because only the server "
                 "process can run maintenance. Unset the variable, or use MySQL or MariaDB."
             )
-        has_key_file = self.embedded and os.path.lexists(self.instance / SECRET_FILE)
-        if not self.secret_key.get_secret_value() and (self.needs_secret_key or has_key_file):
-            if not self.embedded:
-                raise ValueError(
-                    "RESTANTE_SECRET_KEY is not set. With MySQL or MariaDB, set it to at least "
-                    f"{MIN_SECRET_LENGTH} random characters. Use the same key on every host, and "
-                    f"back it up. Generate a key with `{GENERATE_SECRET_COMMAND}`."
-                )
-            try:
-                object.__setattr__(
-                    self, "secret_key", SecretStr(load_or_create_secret(self.instance))
-                )
-            except InstanceError as error:
-                raise ValueError(error.detail) from None
-            except OSError as error:
-                raise ValueError(describe_unusable_folder(self.instance, error)) from None
         return self
-
-
-class KeyOptionalSettings(Settings):
-    """Settings that leave a missing secret key empty, instead of creating or requiring one."""
-
-    needs_secret_key = False
 
 
 @cache  # Unlike a cached property, this stays right after `model_copy` has changed the URL.
@@ -399,14 +384,16 @@ def _is_sqlite(database_url: str) -> bool:
     return parse_database_url(database_url).url.get_backend_name() == "sqlite"
 
 
-def load_settings(kind: type[Settings] = Settings, /, **overrides: Any) -> Settings:
+def load_settings(**overrides: Any) -> Settings:
     """Load the settings from the environment. Keyword arguments take precedence.
+
+    This neither reads nor checks a key file. See `restante_server.secret_key`.
 
     Raises:
         SettingsError: A setting is invalid.
     """
     try:
-        return kind(**overrides)
+        return Settings(**overrides)
     except ValidationError as error:
         raise SettingsError(*_format_errors(error)) from None
 

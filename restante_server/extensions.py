@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -61,6 +61,7 @@ from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
+from restante_server.app_startup import DatabaseCheck
 from restante_server.config import Settings
 from restante_server.demo.ports import DemoPorts
 from restante_server.demo.sample_process import SampleProcess
@@ -133,6 +134,7 @@ def make_egress(settings: Settings, policy: Policy | None = None) -> Egress:
         resolver=resolver,
         connect=connector,
         before_wait=release_permit,
+        is_trial=settings.is_trial,
     )
 
 
@@ -146,6 +148,7 @@ class AppState:
     """The objects that all requests of one application share.
 
     Attributes:
+        database_check: The check that precedes the database's use, unless a command has made it.
         waiting_requests: Counts each tenant's long polls.
         denials: Writes denied requests to the audit log.
         audit_repeats: Summarizes repeated audit entries.
@@ -166,6 +169,7 @@ class AppState:
 
     settings: Settings
     database: Database
+    database_check: DatabaseCheck | None
     token_keys: TokenKeys
     refresh_tokens: RefreshTokens
     authenticator: Authenticator
@@ -202,8 +206,13 @@ class AppState:
         return relying_party.RelyingParty(self.settings.public_url, self.settings.secret_keys)
 
 
-def install(app: Flask, settings: Settings, local_demo: DemoPorts | None = None) -> AppState:
-    """Initialise the Flask extensions, then build the application's state and return it."""
+def install(
+    app: Flask, settings: Settings, local_demo: DemoPorts | None = None, *, is_checked: bool = True
+) -> AppState:
+    """Initialise the Flask extensions, then build the application's state and return it.
+
+    Unless the database `is_checked` already, the application checks it before its first use.
+    """
     _install_database(app, settings)
     app.secret_key = settings.secret_keys[0]  # Flask derives the key of its session cookie from it.
     _install_console_extensions(app)
@@ -214,20 +223,28 @@ def install(app: Flask, settings: Settings, local_demo: DemoPorts | None = None)
         on_metrics=combine_listeners(metrics.observe, counters.observe),
     )
     engine_context.audit_repeats = audit_repeats = RepeatSummarizer()
+    policy = settings.egress_policy
+    egress = make_egress(settings, local_demo.allow_in(policy) if local_demo else policy)
+    database_check = None if is_checked else DatabaseCheck(settings, egress)
+
+    def enter_database() -> AbstractContextManager[bool | None]:
+        if database_check is not None:
+            database_check.require()
+        return use_connection(is_sqlite=settings.embedded)
+
     with app.app_context():
         database = Database(
             db.engine,
             context=engine_context,
-            gate=partial(use_connection, is_sqlite=settings.embedded),
+            gate=enter_database,
             on_postponed=leave_queue,
             session_factory=_create_session,
         )
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
-    policy = settings.egress_policy
-    egress = make_egress(settings, local_demo.allow_in(policy) if local_demo else policy)
     state = AppState(
         settings=settings,
         database=database,
+        database_check=database_check,
         token_keys=token_keys,
         refresh_tokens=RefreshTokens(settings.secret_keys),
         authenticator=Authenticator(database, token_keys),

@@ -15,6 +15,6 @@ blueprint = Blueprint("mcp", __name__)
 @requires(Access())
 def serve_mcp() -> Response:
     """Serve any agent or service. Each tool checks the scopes that it needs."""
-    from blueprints.mcp import endpoint  # noqa: PLC0415 - It is slow, so only `serve` preloads it.
+    from blueprints.mcp import endpoint  # noqa: PLC0415 - It is slow, so only a server preloads it.
 
     return endpoint.handle_request()

@@ -10,12 +10,14 @@ from sqlalchemy.orm import Session
 from blueprints.api_common import ApiResponse
 from blueprints.api_common.auth import public, requires
 from blueprints.api_common.call import NO_STORE
+from restante.crypto import DecryptionFailed
 from restante.errors import CommitsLost, RestanteError
 from restante.inbox.reading.readiness import is_writable
 from restante.inbox.state.timers import oldest_due
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
 from restante_server.extensions import app_state
+from restante_server.secret_key import SecretKeyError
 
 blueprint = Blueprint("health", __name__)
 
@@ -32,23 +34,33 @@ def live() -> Response:
 @blueprint.get("/health/ready")
 @requires(public("reveals only whether the server can take traffic"))
 def ready() -> Response:
-    """Return 200, or 503 while the server is draining or the database cannot take writes.
+    """Return 200, or 503 while the server is draining, cannot write or lacks its secret key.
 
     `maintenance_lag_seconds` is how long the oldest timer is overdue, across all processes.
     """
     state = app_state()
     if state.hub.draining:
         return _json_response({"status": "draining"}, 503)
+
+    def check(session: Session) -> tuple[bool, float]:
+        state.token_keys.ensure_active_key(session)
+        return is_writable(session), _lag_seconds(session)
+
     try:
-        writable, lag = state.database.run(lambda s: (is_writable(s), _lag_seconds(s)))
-    except CommitsLost:
-        return _json_response({"status": "commits_lost"}, 503)
+        writable, lag = state.database.run(check)
     except (RestanteError, OSError) as error:
-        is_read_only = classify(error.__cause__) is Refusal.READ_ONLY
-        return _json_response({"status": "read_only" if is_read_only else "no_database"}, 503)
+        return _json_response({"status": _describe_failure(error)}, 503)
     if not writable:
         return _json_response({"status": "read_only"}, 503)
     return _json_response({"status": "ready", "maintenance_lag_seconds": lag})
+
+
+def _describe_failure(error: Exception) -> str:
+    if isinstance(error, CommitsLost):
+        return "commits_lost"
+    if isinstance(error, DecryptionFailed) or isinstance(error.__cause__, SecretKeyError):
+        return "wrong_secret_key"
+    return "read_only" if classify(error.__cause__) is Refusal.READ_ONLY else "no_database"
 
 
 def _lag_seconds(session: Session) -> float:

@@ -6,10 +6,11 @@ from flask import Blueprint, Response, render_template, request
 
 from blueprints.api_common.auth import public, requires
 from blueprints.public import problems
-from blueprints.public.manual_pages import FOLDER, INDEX, list_page_names, load_page, load_sidebar
+from blueprints.public.manual_pages import INDEX, list_page_names, load_page, load_sidebar
 from blueprints.public.manual_search import MAX_QUERY_LENGTH, search
 from blueprints.public.static_files import send_release_file
 from restante.errors import NotFound
+from restante_server.release import DOCS
 
 blueprint = Blueprint("manual", __name__)
 
@@ -34,7 +35,7 @@ def find() -> Response:
 def read(name: str) -> Response:
     """Show a page, or send one of the images."""
     if name.startswith("images/"):
-        return send_release_file(FOLDER / "images", name.removeprefix("images/"))
+        return send_release_file(DOCS, name)
     if name not in list_page_names():
         raise NotFound
     return _render("page.html", page=load_page(name))

@@ -20,10 +20,9 @@ from pygments.formatters import HtmlFormatter
 from pygments.lexers import get_lexer_by_name
 from pygments.util import ClassNotFound
 
-from restante_server.app_root import APP_ROOT
 from restante_server.config import DEFAULT_PUBLIC_URL
+from restante_server.release import DOCS
 
-FOLDER = APP_ROOT / "docs"
 INDEX = "README"
 
 
@@ -78,8 +77,7 @@ class SidebarGroup:
 @cache
 def list_page_names() -> tuple[str, ...]:
     """Return the path of every page below `docs/`, without `.md`."""
-    paths = sorted(FOLDER.glob("**/*.md"))
-    return tuple(path.relative_to(FOLDER).with_suffix("").as_posix() for path in paths)
+    return tuple(path.removesuffix(".md") for path in DOCS if path.endswith(".md"))
 
 
 @cache
@@ -109,7 +107,7 @@ def load_sidebar() -> tuple[SidebarGroup, ...]:
 
 def _parse(name: str) -> list[Token]:
     """Parse a page, and point its relative links and images at their served URLs."""
-    tokens = _PARSER.parse((FOLDER / f"{name}.md").read_text(encoding="utf-8"))
+    tokens = _PARSER.parse(DOCS[f"{name}.md"].decode())
     for token in tokens:
         for part in token.children or ():
             if part.type == "link_open":

@@ -446,13 +446,17 @@ def _move_default_to_description(schema: dict[str, Any]) -> None:
         schema["description"] = f"{description} Defaults to `{dumps(default).decode()}`.".lstrip()
 
 
+# This is read at the start, because an upgrade may replace the file while the server runs.
+_STATIC_PATHS_JSON = Path(__file__).with_name("openapi_static.json").read_bytes()
+
+
 def _load_static_paths() -> dict[str, Any]:
     """Load the operations that have no `Endpoint`, such as OAuth and health checks.
 
     The file holds OpenAPI path items, with two abbreviations. `{"$include": name}` stands for an
     entry of `fragments`. A response's `headers` lists the names that it adds to the standard ones.
     """
-    static = loads(Path(__file__).with_name("openapi_static.json").read_bytes())
+    static = loads(_STATIC_PATHS_JSON)
 
     def expand(node: Any) -> Any:
         if not isinstance(node, dict):

@@ -74,6 +74,7 @@ class Action(StrEnum):
     KEYS_ROTATE = "keys.rotate"
     KEYS_REMOVE = "keys.remove"
     SECRETS_ROTATE = "secrets.rotate"
+    SECRETS_RESET = "secrets.reset"
     CALLBACK_REGISTER = "callback.register"
     CALLBACK_UPDATE = "callback.update"
     CALLBACK_CHALLENGE = "callback.challenge"

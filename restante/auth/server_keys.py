@@ -80,12 +80,6 @@ class ServerKeys:
         """Return a private key from the cache, or None."""
         return self._private_keys.get(kid)
 
-    def check_decryptable(self, session: Session, now: datetime) -> None:
-        """Check that the active key can be decrypted, without creating a key if there is none."""
-        row = self._find_active_row(session, now)
-        if row is not None:
-            self._encryptor.decrypt(row.private_encrypted, row.kid)
-
     def list_live(self, session: Session, now: datetime) -> list[ServerKey]:
         """Return the keys that have not expired, oldest first."""
         return list_server_keys(session, now, [self.purpose])
@@ -128,6 +122,23 @@ class ServerKeys:
 def encryption_purpose(purpose: str) -> str:
     """Return the encryption purpose for private keys. It is an input to key derivation."""
     return f"{purpose}-keys"
+
+
+def find_token_secret_key(session: Session, secret_keys: Sequence[str]) -> str | None:
+    """Return the secret key that decrypts the active token key, or None if there is no token key.
+
+    Raises:
+        DecryptionFailed: None of `secret_keys` decrypts it.
+    """
+    values = {"purpose": KeyPurpose.TOKEN.value, "now": database_now(session)}
+    if (row := session.execute(_ACTIVE_KEY, values).first()) is None:
+        return None
+    for secret_key in secret_keys:
+        encryptor = Encryptor([secret_key], encryption_purpose(KeyPurpose.TOKEN))
+        with suppress(DecryptionFailed):
+            encryptor.decrypt(row.private_encrypted, row.kid)
+            return secret_key
+    raise DecryptionFailed
 
 
 def lock_keys(session: Session) -> None:
@@ -210,8 +221,8 @@ def remove_server_key(
 ) -> RotationResult:
     """Remove a key. Every node rejects its tokens at once.
 
-    A replacement is created unless the purpose has another key that is not retiring. The removed
-    key is not decrypted, so a compromised key can always be removed.
+    A replacement is created unless the purpose has another key that is not retiring. The servers
+    must have the first of `secret_keys`, which encrypts it.
 
     Raises:
         NotFound: No live key has this id. The message lists the live keys.
@@ -245,7 +256,7 @@ def _create_successor(
 ) -> str:
     old = [key for key in keys.list_live(session, now) if key.signs_until is None]
     if old:
-        # This fails unless our secret keys match those of the servers.
+        # A process that missed a change of the secret key must not encrypt the successor.
         keys.get_active_key(session, now)
     keys.retire(session, old, now)
     kid, _ = keys.create(session, now)

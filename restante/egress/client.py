@@ -39,7 +39,7 @@ from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import MAX_RESPONSE_BYTES, Policy, Purpose, check_addresses, check_url
 from restante.egress.pool import ConnectionPool, OpenConnection
 from restante.egress.url import Target
-from restante.errors import RestanteError
+from restante.errors import RestanteError, TrialRestore
 
 log = logging.getLogger("restante.egress")
 
@@ -52,6 +52,7 @@ MAX_OVERHEAD_BYTES = 64 * 1024
 MAX_HEADERS = 100
 MAX_RESPONSES = 8
 """The number of responses to one request, including interim (1xx) responses."""
+SIGN_IN_PURPOSES = (Purpose.OIDC, Purpose.CLIENT_DOCUMENT)
 
 # h11 allows control characters in header values, but this client sends only printable ASCII.
 _PRINTABLE = re.compile(r"[ -~]*")
@@ -226,7 +227,10 @@ class EgressResponse(ParsedResponse):
 class Egress:
     """The client for all outbound requests. Do not use it while a transaction is open.
 
-    `before_wait` is called at the start of each check or request.
+    Attributes:
+        before_wait: Called at the start of each check or request.
+        is_trial: Whether the server runs on a trial restore. It then sends only the requests that
+            people need to sign in.
     """
 
     policy: Policy
@@ -235,6 +239,7 @@ class Egress:
     connect: Connect
     clock: Clock = time.monotonic
     before_wait: Callable[[], None] = lambda: None
+    is_trial: bool = False
 
     def __post_init__(self) -> None:
         self.pool = ConnectionPool(self.clock)
@@ -306,8 +311,11 @@ class Egress:
         Raises:
             EgressRefused: The policy does not allow the URL or one of its addresses.
             CallFailed: The lookup, the connection or the exchange failed.
+            TrialRestore: The request is a callback or a notification, and `is_trial` is set.
             ValueError: The method or a header is not allowed.
         """
+        if self.is_trial and purpose not in SIGN_IN_PURPOSES:
+            raise TrialRestore
         started_at, http = self.clock(), new_http_state()
         with _wrap_unexpected_errors():
             target = check_url(url, self.policy, purpose=purpose)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from sqlalchemy import (
-    Index,
-)
+from sqlalchemy import Index
 from sqlalchemy.orm import Mapped, mapped_column
 
 from restante.models.base import Model
@@ -24,6 +22,8 @@ class DatabaseEpoch(Model):
     """A counter that only grows. A lower value than last time reveals a restored backup."""
     commits_lost_at: Mapped[datetime | None]
     """When commits were found to be missing. No server uses the database while this is set."""
+    is_trial: Mapped[bool] = mapped_column(server_default="0")
+    """Whether this is a backup that is only being tried, whose servers must contact nobody."""
 
 
 class CommitMark(Model):

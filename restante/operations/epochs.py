@@ -53,18 +53,28 @@ class Epoch:
         return self.started_at < other.started_at
 
 
-def begin(session: Session) -> Epoch:
-    """Replace the current epoch with a new one, and return it."""
+def begin(session: Session, *, is_trial: bool = False) -> Epoch:
+    """Replace the current epoch with a new one, and return it. See `is_trial` for the argument."""
     now = database_now(session)
     previous = session.scalar(select(DatabaseEpoch.started_at).with_for_update())
     # Epochs are ordered by their start, and a new primary's clock may be behind.
     started_at = now if previous is None else max(now, previous + timedelta(microseconds=1))
-    row = {"epoch_id": secrets.token_hex(16), "started_at": started_at, "checkpoint": 0}
+    row = {
+        "epoch_id": secrets.token_hex(16),
+        "started_at": started_at,
+        "checkpoint": 0,
+        "is_trial": is_trial,
+    }
     if previous is None:
         session.execute(insert(DatabaseEpoch).values(row))
     else:
         session.execute(update(DatabaseEpoch).values({**row, "commits_lost_at": None}))
     return current(session)
+
+
+def is_trial(session: Session) -> bool:
+    """Return whether the database is a trial restore, whose servers must contact nobody."""
+    return bool(session.scalar(select(DatabaseEpoch.is_trial)))
 
 
 def mark_commits_lost(session: Session) -> None:

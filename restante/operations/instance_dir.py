@@ -6,6 +6,7 @@ import fcntl
 import os
 import secrets
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from restante.errors import RestanteError
@@ -40,42 +41,15 @@ def describe_unusable_folder(folder: Path, error: OSError) -> str:
     )
 
 
-def make_database_file(file: Path) -> None:
-    """Create an SQLite file with mode 0600, which SQLite also gives to its journal files.
-
-    An existing file is left unchanged. Raises InstanceError if the file cannot be opened.
-    """
+def create_private(file: Path, content: str) -> None:
+    """Like `write_private`, but leave an existing file unchanged, also one that has just appeared."""
+    make_folder(file.parent)
+    temporary = _write_temporary(file, content)
     try:
-        make_folder(file.parent)
-        os.close(os.open(file, os.O_RDONLY | os.O_CREAT, 0o600))
-    except OSError as error:
-        raise InstanceError(f"Cannot open {file}: {error.strerror}.") from None
-
-
-def load_or_create_secret(folder: Path) -> str:
-    """Return the secret key stored in the folder, creating it with mode 0600 on first use.
-
-    Processes that start at the same time all get the same key. Raises InstanceError if other users
-    can read the file, or if it is damaged.
-    """
-    file = make_folder(folder) / SECRET_FILE
-    if not file.exists():
-        temporary = _write_temporary(file, secrets.token_urlsafe(48) + "\n")
-        try:
-            os.link(temporary, file)  # Fails if another process was first.
-        except FileExistsError:
-            pass
-        finally:
-            temporary.unlink()
-    if file.stat().st_mode & 0o077:
-        raise InstanceError(
-            f"Other users can access {file}. Run `chmod 600` on it, and replace the key if it may "
-            "have leaked."
-        )
-    secret = file.read_text(errors="replace").strip()
-    if not secret or "\N{REPLACEMENT CHARACTER}" in secret:
-        raise InstanceError(f"{file} contains no key, so restore it from a backup.")
-    return secret
+        with suppress(FileExistsError):
+            os.link(temporary, file)
+    finally:
+        temporary.unlink()
 
 
 def write_private(file: Path, content: str) -> None:
@@ -88,10 +62,14 @@ def _write_temporary(file: Path, content: str) -> Path:
     """Write and sync a temporary file with mode 0600 next to `file`, and return its path."""
     temporary = file.with_name(f"{file.name}.{os.getpid()}.{secrets.token_hex(4)}")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "w") as sink:
-        sink.write(content)
-        sink.flush()
-        os.fsync(sink.fileno())
+    try:
+        with os.fdopen(descriptor, "w") as sink:
+            sink.write(content)
+            sink.flush()
+            os.fsync(sink.fileno())
+    except BaseException:
+        temporary.unlink()
+        raise
     return temporary
 
 
@@ -103,7 +81,7 @@ def lock_for_serving(database_file: Path) -> int:
     Raises:
         InstanceError: Another process holds the lock.
     """
-    file = database_file.with_name(f"{database_file.name}.serve-lock")
+    file = make_folder(database_file.parent) / f"{database_file.name}.serve-lock"
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
     deadline = time.monotonic() + ORPHAN_WAIT_SECONDS
     while (

@@ -1,4 +1,4 @@
-"""Re-encrypt stored secrets with the newest secret key, in batches.
+"""Re-encrypt stored secrets with the newest secret key, or delete those whose key is lost.
 
 `ENCRYPTED_COLUMNS` lists every encrypted column, and a test checks that none is missing. Keyed
 hashes cannot be recomputed, so they are not listed. docs/how-to/upgrade-and-back-up.md explains what
@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import select, update
+from sqlalchemy import delete, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext
 from restante.auth import server_keys
 from restante.callbacks import secrets as callback_secrets
 from restante.crypto import DecryptionFailed, Encryptor
@@ -31,14 +34,22 @@ from restante.storage.loading import change_rows
 BATCH_SIZE = 200
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class EncryptedColumn:
-    """An encrypted column. `context` returns a row's associated data, which is its non-secret id."""
+    """An encrypted column.
+
+    Attributes:
+        context: Returns a row's associated data, which is its non-secret id.
+        contents: A plural noun for the values, for messages.
+        remedy: A sentence that says how to replace a value that cannot be decrypted.
+    """
 
     column: QueryableAttribute[Any]
     key: QueryableAttribute[Any]
     purpose: Callable[[Any], str]
     context: Callable[[Any], str]
+    contents: str
+    remedy: str
 
     def __str__(self) -> str:
         return f"{self.column.table.name}.{self.column.name}"
@@ -50,36 +61,48 @@ ENCRYPTED_COLUMNS = (
         ServerKey.kid,
         purpose=lambda row: server_keys.encryption_purpose(row.purpose),
         context=lambda row: str(row.kid),
+        contents="server keys",
+        remedy="Replace each key with `restante keys rotate --emergency KID`.",
     ),
     EncryptedColumn(
         OidcTransaction.verifier_encrypted,
         OidcTransaction.state_hash,
         purpose=lambda _: oidc_state.LOGIN_ENCRYPTION_PURPOSE,
         context=lambda row: row.state_hash.hex(),
+        contents="unfinished logins",
+        remedy="Those members must sign in again.",
     ),
     EncryptedColumn(
         CallbackSecret.secret_encrypted,
         CallbackSecret.secret_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: callback_secrets.encryption_context(row.secret_id),
+        contents="callback secrets",
+        remedy="Register each callback again, with its secret.",
     ),
     EncryptedColumn(
         Callback.headers_encrypted,
         Callback.callback_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: encode_id(Prefix.CALLBACK, row.callback_id),
+        contents="callback headers",
+        remedy="Register each callback again, with its headers.",
     ),
     EncryptedColumn(
         SourceSecret.secret_encrypted,
         SourceSecret.secret_id,
         purpose=lambda _: source_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: source_secrets.encryption_context(row.secret_id),
+        contents="source secrets",
+        remedy="Set each source's secret again with `restante source set-secret`.",
     ),
     EncryptedColumn(
         MemberChannel.destination_encrypted,
         MemberChannel.member_id,
         purpose=lambda _: channels.ENCRYPTION_PURPOSE,
         context=lambda row: row.member_id.hex(),
+        contents="notification URLs",
+        remedy="Those members must save their URL again.",
     ),
 )
 
@@ -141,19 +164,65 @@ def reencrypt_batch(
     return ReencryptResult(last, reencrypted, already_current, tuple(undecryptable))
 
 
-def check_secret_keys(session: Session, secret_keys: Sequence[str]) -> None:
-    """Raise DecryptionFailed unless the keys belong to this database. This changes nothing.
+def find_undecryptable(
+    session: Session, secret_keys: Sequence[str]
+) -> dict[EncryptedColumn, list[Any]]:
+    """Return the primary keys of the rows that none of the keys decrypts, for each such column."""
+    get_encryptor = cache(partial(Encryptor, secret_keys))
 
-    The active server key decides, as it does when a server starts. In a database that was never
-    served, any other secret does.
-    """
-    keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)
-    now = database_now(session)
-    if keys.list_live(session, now):
-        keys.check_decryptable(session, now)
-        return
-    for target in ENCRYPTED_COLUMNS:
-        query = select(target.column.table).where(target.column.is_not(None)).limit(1)
-        for row in session.execute(query).all():
-            encryptor = Encryptor(secret_keys, target.purpose(row))
+    def is_decryptable(target: EncryptedColumn, row: Any) -> bool:
+        if not secret_keys:
+            return False
+        try:
+            encryptor = get_encryptor(target.purpose(row))
             encryptor.decrypt(getattr(row, target.column.name), target.context(row))
+        except DecryptionFailed:
+            return False
+        return True
+
+    found: dict[EncryptedColumn, list[Any]] = {}
+    for target in ENCRYPTED_COLUMNS:
+        query = select(target.column.table).where(target.column.is_not(None)).order_by(target.key)
+        rows = [row for row in session.execute(query) if not is_decryptable(target, row)]
+        if rows:
+            found[target] = [getattr(row, target.key.name) for row in rows]
+    return found
+
+
+def list_decryption_warnings(session: Session, secret_keys: Sequence[str]) -> dict[str, str]:
+    """Return a warning for each kind of value that the keys cannot decrypt, by its `contents`."""
+    return {
+        target.contents: (
+            f"Some {target.contents} ({len(keys)} in total) were encrypted with a different key. "
+            f"Put that key in RESTANTE_SECRET_KEY_PREVIOUS, or replace them. {target.remedy}"
+        )
+        for target, keys in find_undecryptable(session, secret_keys).items()
+    }
+
+
+def reset_secrets(
+    session: Session, secret_keys: Sequence[str], *, audit: AuditContext
+) -> dict[EncryptedColumn, int]:
+    """Delete every value that the keys cannot decrypt, and create a new token key.
+
+    No server may be running.
+
+    Returns:
+        The number of deleted values in each column that had any.
+    """
+    server_keys.lock_keys(session)
+    lost = find_undecryptable(session, secret_keys)
+    for target, keys in lost.items():
+        for start in range(0, len(keys), BATCH_SIZE):
+            is_lost = target.key.in_(keys[start : start + BATCH_SIZE])
+            if target.column is Callback.headers_encrypted:  # The row is the callback itself.
+                without_headers = {"headers_encrypted": None, "header_names": ()}
+                session.execute(update(Callback).where(is_lost).values(without_headers))
+            else:
+                session.execute(delete(target.column.table).where(is_lost))
+    token_keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)
+    token_keys.get_active_key(session, database_now(session))
+    counts = {target: len(keys) for target, keys in lost.items()}
+    deleted = ", ".join(f"{target.contents}: {count}" for target, count in counts.items())
+    record(session, None, audit, Action.SECRETS_RESET, reason=f"deleted {deleted}")
+    return counts

@@ -102,7 +102,9 @@ class SourceSecrets:
         current = None if row is None else self._decrypt(row)
         if current is not None and compare_digest(current.encode(), secret.encode()):
             return
-        if row is not None:
+        if row is not None and current is None:
+            delete_secrets(session, source_id)  # Its secret key is lost.
+        elif row is not None:
             row.expires_at = now + ROTATION_OVERLAP
             session.flush()
         old = select(SourceSecret.secret_id).where(of_source)
@@ -128,12 +130,6 @@ class SourceSecrets:
         if decrypted and not any(decrypted):
             raise DecryptionFailed
         return [secret for secret in decrypted if secret is not None]
-
-    def list_undecryptable(self, session: Session) -> list[str]:
-        """Return the public ids of all sources whose current secret cannot be decrypted."""
-        query = select(SourceSecret).where(SourceSecret.expires_at.is_(None))
-        rows = session.scalars(query)
-        return [encode_id(Prefix.SOURCE, row.source_id) for row in rows if not self._decrypt(row)]
 
     def _decrypt(self, row: SourceSecret | Row[Any]) -> str | None:
         context = encryption_context(row.secret_id)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import functools
 import re
+import signal
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -124,6 +125,26 @@ def confirm_in_terminal(question: str, *, yes: bool) -> None:
     """Abort unless the user agrees. Do not ask after `--yes`, or without a terminal."""
     if not yes and sys.stdin.isatty():
         click.confirm(question, abort=True, err=True)
+
+
+def confirm_destruction(question: str, *, yes: bool) -> None:
+    """Fail unless the user agrees or has passed `--yes`. This also asks without a terminal."""
+    try:
+        if not yes:
+            click.confirm(question, abort=True, err=True)
+    except click.Abort:
+        raise click.ClickException(
+            "Nothing was changed. To continue, answer y or pass --yes."
+        ) from None
+
+
+def clean_up_when_stopped() -> None:
+    """Make SIGTERM and SIGHUP act like Ctrl-C until the command ends, so that its cleanup runs."""
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is not signal.SIG_IGN:  # nohup ignores SIGHUP.
+            previous = signal.signal(number, signal.default_int_handler)
+            restore = functools.partial(signal.signal, number, previous)
+            click.get_current_context().call_on_close(restore)
 
 
 def select_given(options: dict[str, Any]) -> dict[str, Any]:

@@ -7,19 +7,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import click
+from pydantic import SecretStr
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
 from restante.audit.verify import VerificationProgress
-from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, epochs, instance_dir, restore, sqlite_files
 from restante.operations.copy import CopyError
 from restante.operations.epochs import RestoreLog
-from restante.operations.reencrypt import check_secret_keys
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
@@ -27,20 +26,37 @@ from restante.storage.url import parse_database_url
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli.audit import describe_verification, verify_audit_log
-from restante_server.cli.base import Group
+from restante_server.cli.base import Group, clean_up_when_stopped, confirm_destruction
 from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import (
     COMMAND_READ_TIMEOUT_SECONDS,
+    check_installed_key,
     check_url_option,
     command_audit_context,
-    load_installed_settings,
-    open_database,
     open_engine,
+    open_without_key,
     require_database,
+    require_idle,
+    require_no_server,
 )
-from restante_server.config import PUBLIC_URL_FILE, KeyOptionalSettings, Settings, load_settings
+from restante_server.config import PUBLIC_URL_FILE, Settings, load_settings
 from restante_server.escaping import escape_unprintable
+from restante_server.secret_key import (
+    SecretKeyError,
+    get_key_file,
+    load_secret_key,
+    with_secret_key,
+)
+
+MAX_KEY_FILE_BYTES = 4_096
+
+trial_option = click.option(
+    "--trial",
+    is_flag=True,
+    help="Only try the backup. A server on this copy sends no callbacks, challenges or "
+    "notifications.",
+)
 
 
 @click.group(cls=Group)
@@ -55,12 +71,12 @@ def db() -> None:
 def db_upgrade() -> None:
     """Create or upgrade Restante's tables.
 
-    If the upgrade is interrupted, run the command again to resume it.
+    If the upgrade is interrupted, run the command again to resume it. It needs no secret key.
     """
     settings = load_settings()
     warn_if_default_database(settings)
     revision = upgrade_schema(settings)
-    with open_database():  # Raises if the database is an unfinished copy.
+    with open_without_key(settings):  # Raises if the database is an unfinished copy.
         pass
     url = settings.redacted_database_url
     text = f"The database {url} is up to date (schema revision {revision})."
@@ -76,6 +92,7 @@ def db_backup(file: Path) -> None:
     """
     settings = _load_sqlite_settings()
     require_database(settings)
+    clean_up_when_stopped()
     database_file = settings.database_file.resolve()
     is_url_saved = (settings.instance / PUBLIC_URL_FILE).exists()
     url = settings.public_url if is_url_saved else None
@@ -85,63 +102,97 @@ def db_backup(file: Path) -> None:
         {"database": str(database_file), "backup": str(file.resolve()), "tenants": tenants},
         f"Backed up {database_file} to {file}.\nTenants: {_format_names(tenants)}.\nA restore also "
         "needs the secret key. Keep a copy of RESTANTE_SECRET_KEY, or if that is not set, of "
-        f"{settings.instance / instance_dir.SECRET_FILE}.",
+        f"{get_key_file(settings)}.",
     )
 
 
-@db.command("restore", examples=["restante db restore ~/restante-backups/monday.db"])
+@db.command(
+    "restore",
+    examples=["restante db restore ~/restante-backups/monday.db --key-file ~/restante-secret.key"],
+)
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.option(
+    "--key-file",
+    type=click.File("rb"),
+    metavar="KEY",
+    help="The saved secret key of the backup, or - for standard input. It replaces secret.key.",
+)
+@trial_option
 @click.option("--yes", is_flag=True, help="Replace an existing database without asking.")
-def db_restore(file: Path, *, yes: bool) -> None:
+def db_restore(file: Path, key_file: BinaryIO | None, *, trial: bool, yes: bool) -> None:
     """Replace a SQLite database with the backup FILE.
 
     Stop the server and every outbox relay first. The command checks the file and the secret key
-    before it changes anything, keeps the database that it replaces, and includes `restante db
-    restored`.
+    before it changes anything, keeps the database and the key that it replaces, and includes
+    `restante db restored`. With --trial, use an empty folder, and leave the server running.
     """
     settings = _load_sqlite_settings()
+    clean_up_when_stopped()
     database_file = settings.database_file.resolve()
+    if trial and database_file.exists() and not sqlite_files.is_trial(database_file):
+        raise click.ClickException(
+            f"A trial must not replace the database {database_file}. Run the command in an empty "
+            "folder, without RESTANTE_INSTANCE and RESTANTE_DATABASE_URL."
+        )
+    key = None if key_file is None else _read_saved_key(key_file)
     with sqlite_files.copy_backup(file, database_file) as restored:
         url = sqlite_files.pop_public_url(restored)
         copy_settings = settings.model_copy(update={"database_url": f"sqlite:///{restored}"})
+        _check_backup_key(copy_settings, key)
         upgrade_schema(copy_settings)
-        _check_secret_key(copy_settings)
         tenants = sqlite_files.list_tenants(restored)
-        instance_dir.make_folder(database_file.parent)
         with os.fdopen(instance_dir.lock_for_serving(settings.database_file)):
-            if database_file.exists() and not yes:
-                _confirm_replacement(database_file, tenants)
-            result, effects = _recover(copy_settings)
+            if database_file.exists():
+                sqlite_files.require_unused(database_file)
+                confirm_destruction(_describe_replacement(database_file, tenants), yes=yes)
+            result, effects = _recover(copy_settings, is_trial=trial)
             if settings.has_public_url:
                 url = settings.public_url
+            elif trial:
+                url = None  # Its links must not lead to the real server.
             elif url:
                 instance_dir.write_private(settings.instance / PUBLIC_URL_FILE, url + "\n")
-            kept = sqlite_files.replace_database(database_file, restored)
-    result |= {"database": str(database_file), "tenants": tenants, "replaced": kept and str(kept)}
-    text = f"Restored {database_file} from {file}.\nTenants: {_format_names(tenants)}.\n"
-    if kept:
-        text += f"The previous database is now {kept}. Delete it when you no longer need it.\n"
+            new_key = None if key in _list_present_keys(settings) else key
+            kept = sqlite_files.replace_database(
+                database_file, restored, key_file=get_key_file(settings), new_key=new_key
+            )
+    result |= {
+        "database": str(database_file),
+        "tenants": tenants,
+        "replaced": kept.database and str(kept.database),
+        "replaced_key": kept.key and str(kept.key),
+        "public_url": url,
+    }
+    lines = [f"Restored {database_file} from {file}.", f"Tenants: {_format_names(tenants)}."]
+    lines += _describe_replaced_files(settings, kept, has_new_key=new_key is not None)
+    if new_key and settings.secret_keys:
+        print_notice(
+            "RESTANTE_SECRET_KEY is set to another key, with which the server will not start. "
+            "Unset the variable, or set it to the backup's key."
+        )
     if url:
-        text += f"Public URL: {escape_unprintable(url)}\n"
-    print_result(result | {"public_url": url}, text + effects)
+        lines.append(f"Public URL: {escape_unprintable(url)}")
+    print_result(result, *lines, effects)
 
 
 @db.command("restored")
-def db_restored() -> None:
+@trial_option
+def db_restored(*, trial: bool) -> None:
     """Recover after a manual restore or a lossy failover.
 
     Stop every outbox relay, and run this command once. It changes the epoch (the ID of the history)
     of every inbox, so that agents reload their state. It also signs out all devices and members. On
     SQLite, stop the server first. Other servers answer 503 until the command has finished.
     """
-    settings = load_settings(KeyOptionalSettings)
-    if settings.embedded:
-        require_database(settings)
+    settings = load_settings()
+    require_database(settings)
     warn_if_default_database(settings)
-    _check_secret_key(settings)
-    if settings.embedded:
+    check_installed_key(settings)
+    if trial:  # The settings may still name the real database.
+        require_no_server(settings)
+    elif settings.embedded:
         instance_dir.lock_for_serving(settings.database_file)  # Held until the command exits.
-    result, effects = _recover(settings)
+    result, effects = _recover(settings, is_trial=trial)
     url = settings.redacted_database_url
     print_result(result | {"database": url}, f"Recovered {url}.\n{effects}")
 
@@ -162,12 +213,14 @@ def db_copy(url: str) -> None:
     first. The copy keeps all IDs and counters, and does not change the source database. If the
     copy is interrupted, run the command again to resume it.
     """
-    settings = load_installed_settings()
+    settings = load_settings()
+    require_database(settings)
     target_settings = settings.model_copy(update={"database_url": check_url_option("--to", url)})
     if _database_identity(settings) == _database_identity(target_settings):
         raise CopyError(
             "The source and the target are the same database. Pass a different URL to --to."
         )
+    check_installed_key(settings)
     with (
         open_idle_database(settings, "source") as source,
         open_idle_database(target_settings, "target") as target,
@@ -180,7 +233,7 @@ def db_copy(url: str) -> None:
 
         epoch, activity, contents = source.run(copy_tables)
         progress.start_step("Checking that the source is unchanged")
-        _require_idle(source, "source")
+        require_idle(settings, source, "source database")
         if source.run(copy.checksum_activity) != activity:
             raise CopyError(
                 "The source database changed during the copy, so the copy is incomplete. Stop all "
@@ -237,14 +290,12 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
         else:
             # Read all tables from one snapshot, however long the copy takes.
             database = Database(engine.execution_options(isolation_level="REPEATABLE READ"))
-        _require_idle(database, label)
+        require_idle(settings, database, f"{label} database")
         yield database
 
 
 def upgrade_schema(settings: Settings) -> str | None:
     """Create or upgrade the tables, and return the schema revision."""
-    if settings.embedded:
-        instance_dir.make_database_file(settings.database_file)
     # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
     # checks the server itself once it has the lock.
     engine = make_engine(
@@ -258,7 +309,7 @@ def upgrade_schema(settings: Settings) -> str | None:
 
 
 def _load_sqlite_settings() -> Settings:
-    settings = load_settings(KeyOptionalSettings)
+    settings = load_settings()
     if not settings.embedded:
         raise click.UsageError(
             f"This command is for SQLite, but the database is {settings.redacted_database_url}. "
@@ -268,42 +319,68 @@ def _load_sqlite_settings() -> Settings:
     return settings
 
 
-def _check_secret_key(settings: Settings) -> None:
-    if not settings.secret_key.get_secret_value():
-        key_file = settings.instance / instance_dir.SECRET_FILE
-        in_file = f", or copy it to {key_file}" if settings.embedded else ""
-        raise click.ClickException(
-            f"The secret key is missing. Set RESTANTE_SECRET_KEY to the saved key{in_file}."
-        )
-    with open_database(settings) as database:
-        database.run(lambda session: check_secret_keys(session, settings.secret_keys))
+def _read_saved_key(key_file: BinaryIO) -> str:
+    key = key_file.read(MAX_KEY_FILE_BYTES).decode("utf-8-sig", "replace").strip()
+    if not key or not key.isprintable():
+        raise click.ClickException("--key-file must be a file that contains only the secret key.")
+    return key
 
 
-def _confirm_replacement(database_file: Path, tenants: list[str]) -> None:
+def _check_backup_key(copy_settings: Settings, saved_key: str | None) -> None:
+    """Fail unless the saved key, or else the configured one, belongs to the copy of a backup."""
+    if saved_key is None:
+        try:
+            check_installed_key(copy_settings)
+        except SecretKeyError as error:
+            message = f"{error.detail}\nTo restore the key with the backup, pass it as --key-file."
+            raise SecretKeyError(message) from None
+        return
+    alone = copy_settings.model_copy(update={"secret_key_previous": SecretStr("")})
+    try:
+        check_installed_key(with_secret_key(alone, saved_key))
+    except SecretKeyError:
+        raise SecretKeyError(
+            "The secret key in --key-file is wrong: the backup was encrypted with a different key. "
+            "Pass the key that the server had when the backup was taken."
+        ) from None
+
+
+def _list_present_keys(settings: Settings) -> tuple[str, ...]:
+    try:
+        return load_secret_key(settings).secret_keys
+    except SecretKeyError:  # The file is damaged, or others can read it.
+        return ()
+
+
+def _describe_replacement(database_file: Path, tenants: list[str]) -> str:
     try:
         present = _format_names(sqlite_files.list_tenants(database_file))
     except sqlite_files.DatabaseFileError:
         present = "unreadable"
-    question = (
+    return (
         f"Replace {database_file} (tenants: {present}) with the backup "
         f"(tenants: {_format_names(tenants)})?"
     )
-    try:
-        click.confirm(question, abort=True, err=True)
-    except click.Abort:
-        raise click.ClickException(
-            "Nothing was changed. To restore, answer y or pass --yes."
-        ) from None
+
+
+def _describe_replaced_files(
+    settings: Settings, kept: sqlite_files.ReplacedFiles, *, has_new_key: bool
+) -> Iterator[str]:
+    if has_new_key:
+        yield f"The backup's secret key is now in {get_key_file(settings)}."
+    for label, path in (("database", kept.database), ("secret key", kept.key)):
+        if path:
+            yield f"The previous {label} is now {path}. Delete it when you no longer need it."
 
 
 def _format_names(names: list[str]) -> str:
     return escape_unprintable(", ".join(names)) or "none"
 
 
-def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
+def _recover(settings: Settings, *, is_trial: bool) -> tuple[dict[str, Any], str]:
     """Make a restored database safe to serve, and return the effects as data and as text."""
     instance_dir.require_writable(settings.instance)
-    with open_database(settings) as database, Progress("Recovering", unit="inboxes") as progress:
+    with open_without_key(settings) as database, Progress("Recovering", unit="inboxes") as progress:
         restore_log = RestoreLog(settings.instance, database.run(epochs.current).id)
         database.run(epochs.mark_commits_lost)
         audit = command_audit_context()
@@ -324,11 +401,17 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         database.run(restore.restore_rooms)
         ended = database.run(restore.end_logins)
         database.run(restore.delete_stream_records)
-        new_epoch = database.run(epochs.begin)
+        new_epoch = database.run(partial(epochs.begin, is_trial=is_trial))
         restore_log.record(new_epoch.id)
         database.run(lambda s: record(s, None, audit, Action.DATABASE_RESTORED))
-    result = {"epoch_id": new_epoch.id, "inboxes": inboxes}
+    result = {"epoch_id": new_epoch.id, "inboxes": inboxes, "trial": is_trial}
     result |= serialize_fields(ended, "logins", "sessions")
+    if is_trial:
+        return result, (
+            "This is a trial, so a server on this copy sends no callbacks, challenges or "
+            "notifications.\nStart it on its own port and URL, and sign in with `restante member "
+            "link`. Delete the copy when you are done."
+        )
     return result, (
         f"Inboxes with a new epoch: {inboxes}. Their agents will be told to reload their state.\n"
         f"Device logins revoked: {ended.logins}. Those devices must sign in again.\n"
@@ -343,15 +426,6 @@ def _database_identity(settings: Settings) -> Any:
     if settings.embedded:
         return settings.database_file.resolve()
     return parse_database_url(settings.database_url).location
-
-
-def _require_idle(database: Database, label: str) -> None:
-    if nodes := database.run(count_live_nodes):
-        raise CopyError(
-            f"The {label} database is in use (running processes: {nodes}). Stop every `restante "
-            "serve` and `restante maintain` first. If a process was killed, wait 30 seconds and "
-            "try again."
-        )
 
 
 def _require_intact_audit_log(database: Database, display: Progress) -> VerificationProgress:

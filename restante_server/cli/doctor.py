@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 import os
 import resource
-import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
@@ -26,19 +25,16 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from restante.accounts.tenants import get_tenant
-from restante.auth.server_keys import ServerKeys
-from restante.crypto import DecryptionFailed
 from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.state.timers import oldest_due
 from restante.members.oidc_client import OidcProvider, ProviderFailed
-from restante.models.auth import KeyPurpose
 from restante.models.database import DatabaseEpoch
 from restante.models.inbox import Inbox
 from restante.operations import epochs
 from restante.operations.instance_dir import InstanceError, require_writable
+from restante.operations.reencrypt import list_decryption_warnings
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
-from restante.sources.secrets import SourceSecrets
 from restante.storage import migrate
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import Finding, Severity, check_server, find_low_disk
@@ -49,14 +45,13 @@ from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli import connection_check
-from restante_server.cli.base import command
+from restante_server.cli.base import clean_up_when_stopped, command
 from restante_server.cli.output import print_result
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.cli.public_url import find_public_url
 from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
 from restante_server.cli.transactions import is_database_missing
 from restante_server.config import (
-    KeyOptionalSettings,
     Settings,
     SettingsError,
     is_loopback,
@@ -65,6 +60,7 @@ from restante_server.config import (
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import list_unknown_variables
 from restante_server.run_dir import run_folder
+from restante_server.secret_key import SecretKeyError, unlock
 from restante_server.startup import MISSING_EXPORTER, find_tracing_error
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
 
@@ -74,6 +70,10 @@ MAX_TIMER_LAG_SECONDS = 30.0
 _EMPTY_GRANT = "GRANT USAGE ON "
 MAX_CLOCK_SKEW_SECONDS = 5.0
 MAX_SQLITE_AGENTS = 1_000
+TRIAL_MESSAGE = (
+    "The database is a trial restore, so its servers send no callbacks or notifications. To use it "
+    "for real work, stop them and run `restante db restored`."
+)
 
 
 def check_settings(settings: Settings) -> Iterator[Finding]:
@@ -245,14 +245,13 @@ class Doctor:
         if self.url is not None:
             self.findings += check_proxy(self.url, environ, patient=self.patient)
         try:
-            settings = load_settings(KeyOptionalSettings)
-            if not is_database_missing(settings):
-                settings = load_settings()  # This can create a secret key.
+            settings = load_settings()
+            is_missing = is_database_missing(settings)
         except SettingsError as error:
             self.findings += [Finding.fatal("settings", message) for message in error.errors]
             return
         self.database = settings.redacted_database_url
-        if is_database_missing(settings):
+        if is_missing:
             message = (
                 f"The SQLite file {settings.database_file} does not exist. Change to the server's "
                 "folder, or set RESTANTE_INSTANCE. For a new installation, run `restante db upgrade`."
@@ -317,10 +316,18 @@ class Doctor:
             )
             self.findings.append(Finding.fatal("schema", message))
             return
-        database = Database(engine)
+        self._check_stored_data(settings, Database(engine))
+
+    def _check_stored_data(self, settings: Settings, database: Database) -> None:
         self.findings += check_clock(database)
-        self.findings += check_server_keys(settings, database)
-        self.findings += check_source_secrets(settings, database)
+        try:
+            settings = unlock(settings, database)
+        except SecretKeyError as error:
+            self.findings.append(Finding.fatal("secret_key", error.detail))
+        else:
+            self.findings += check_stored_secrets(settings, database)
+        if database.run(epochs.is_trial):
+            self.findings.append(Finding.warning("trial_restore", TRIAL_MESSAGE))
         self.findings += check_database_load(settings, database)
         try:
             current = database.run(epochs.current)
@@ -361,24 +368,11 @@ def check_clock(database: Database) -> Iterator[Finding]:
         )
 
 
-def check_server_keys(settings: Settings, database: Database) -> Iterator[Finding]:
-    """Check that the existing server keys can be decrypted. No keys are created."""
-    try:
-        signing = ServerKeys(settings.secret_keys, KeyPurpose.TOKEN)
-        database.run(lambda session: signing.check_decryptable(session, database_now(session)))
-    except DecryptionFailed as error:
-        yield Finding.fatal("secret_key", error.detail)
-
-
-def check_source_secrets(settings: Settings, database: Database) -> Iterator[Finding]:
-    """Warn about sources that cannot verify deliveries, because their secret key is missing."""
-    if source_ids := database.run(SourceSecrets(settings.secret_keys).list_undecryptable):
-        yield Finding.warning(
-            "source_secrets",
-            f"The secrets of some sources ({len(source_ids)} in total, such as {source_ids[0]}) "
-            "were encrypted with a different key, so their deliveries fail. Put that key in "
-            "RESTANTE_SECRET_KEY_PREVIOUS, or set each source's secret again.",
-        )
+def check_stored_secrets(settings: Settings, database: Database) -> Iterator[Finding]:
+    """Warn about stored values that were encrypted with another key than the token key."""
+    warnings = database.run(lambda s: list_decryption_warnings(s, settings.secret_keys))
+    for contents, message in warnings.items():
+        yield Finding.warning(contents.lower().replace(" ", "_"), message)
 
 
 def check_database_load(settings: Settings, database: Database) -> Iterator[Finding]:
@@ -469,9 +463,7 @@ def doctor(*, url: str | None, patient: bool) -> None:
     deleted afterwards. The command exits with status 1 if the server would not start or the
     self-test fails.
     """
-    # SIGTERM acts like Ctrl-C, so that the test data is deleted.
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    click.get_current_context().call_on_close(lambda: signal.signal(signal.SIGTERM, previous))
+    clean_up_when_stopped()
     checks = Doctor(url, patient=patient)
     checks.run(MIGRATIONS, os.environ)
     report = {

@@ -12,7 +12,7 @@ from restante.egress.policy import Purpose
 from restante_server.cli.base import Group
 from restante_server.cli.output import print_result
 from restante_server.cli.public_url import load_public_url
-from restante_server.config import KeyOptionalSettings, load_settings
+from restante_server.config import load_settings
 from restante_server.demo.ports import load_running_policy
 
 DNS_TIMEOUT_SECONDS = 5.0
@@ -42,7 +42,7 @@ def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     """
     from restante_server.extensions import make_egress, system_resolver  # noqa: PLC0415 - It loads Flask and the metrics.
 
-    settings = load_settings(KeyOptionalSettings, public_url=load_public_url())
+    settings = load_settings(public_url=load_public_url())
     policy = load_running_policy(settings)
     purpose = Purpose.OIDC if oidc else Purpose.CALLBACK
     explanation = explain.explain_url(

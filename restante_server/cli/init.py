@@ -22,8 +22,14 @@ from restante_server.cli.base import command
 from restante_server.cli.db import upgrade_schema
 from restante_server.cli.output import print_notice, print_result
 from restante_server.cli.public_url import load_public_url
-from restante_server.cli.transactions import command_audit_context, run
+from restante_server.cli.transactions import (
+    check_installed_key,
+    command_audit_context,
+    open_without_key,
+    run,
+)
 from restante_server.environment import read_settings
+from restante_server.secret_key import unlock
 
 DEFAULT_TENANT = "default"
 PROJECT = "main"
@@ -55,7 +61,10 @@ def init(email: str, url: str | None, name: str | None) -> None:
         raise click.ClickException(f"--url {error}.") from None
     settings = _load_settings(url)
     require_writable(settings.instance)
+    check_installed_key(settings)
     upgrade_schema(settings)
+    with open_without_key(settings) as opened:
+        unlock(settings, opened, creates_token_key=True)
     admin, secret, is_new = run(_set_up, email, name)
     if url is not None:
         write_private(settings.instance / config.PUBLIC_URL_FILE, url + "\n")

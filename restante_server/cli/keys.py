@@ -3,24 +3,47 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
-from restante.auth.server_keys import RotationResult, remove_server_key, rotate_keys
-from restante.operations.reencrypt import ENCRYPTED_COLUMNS, EncryptedColumn, reencrypt_batch
+from restante.auth.server_keys import (
+    RotationResult,
+    find_token_secret_key,
+    remove_server_key,
+    rotate_keys,
+)
+from restante.crypto import DecryptionFailed
+from restante.models.auth import ServerKey
+from restante.operations.reencrypt import (
+    ENCRYPTED_COLUMNS,
+    EncryptedColumn,
+    find_undecryptable,
+    reencrypt_batch,
+    reset_secrets,
+)
 from restante.storage.transaction import Database
-from restante_server.cli.base import Group
+from restante_server.cli.base import Group, confirm_destruction
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import (
     command_audit_context,
-    load_installed_settings,
-    open_database,
+    open_without_key,
+    require_no_server,
     run,
+)
+from restante_server.config import load_settings
+from restante_server.secret_key import (
+    create_missing_key,
+    get_key_file,
+    list_command_secret_keys,
+    load_secret_key,
+    unlock,
 )
 
 
@@ -42,11 +65,14 @@ def keys_rotate(emergency: str | None) -> None:
     The server starts to sign with the new keys after five and a half minutes. The old keys remain
     valid for verification until everything they signed has expired.
     """
-    secret_keys, audit = load_installed_settings().secret_keys, command_audit_context()
-    if emergency is None:
-        rotation = run(rotate_keys, secret_keys, audit=audit)
-    else:
-        rotation = run(remove_server_key, emergency, secret_keys, audit=audit)
+
+    def rotate(session: Session) -> RotationResult:
+        secret_keys, audit = list_command_secret_keys(session), command_audit_context()
+        if emergency is None:
+            return rotate_keys(session, secret_keys, audit=audit)
+        return remove_server_key(session, emergency, secret_keys, audit=audit)
+
+    rotation = run(rotate)
     names = ("kid", "purpose", "created_at", "signs_until", "verifies_until")
     result = {
         "created": list(rotation.created),
@@ -88,12 +114,17 @@ def secrets() -> None:
 def secrets_rotate() -> None:
     """Re-encrypt stored secrets with a new secret key.
 
-    Put the new key in RESTANTE_SECRET_KEY and the old key in RESTANTE_SECRET_KEY_PREVIOUS. If the
-    command is interrupted, run it again to resume. It exits with status 1 if neither key can
-    decrypt a value.
+    Put the new key in RESTANTE_SECRET_KEY and the old key in RESTANTE_SECRET_KEY_PREVIOUS. Restart
+    every server with these two settings first, because a server cannot read the new values without
+    the new key. If the command is interrupted, run it again to resume. It exits with status 1 if
+    neither key can decrypt a value.
     """
-    secret_keys = load_installed_settings().secret_keys
-    with open_database() as database, Progress("Re-encrypting", unit="values") as progress:
+    settings = load_settings()
+    with (
+        open_without_key(settings) as database,
+        Progress("Re-encrypting", unit="values") as progress,
+    ):
+        secret_keys = unlock(settings, database).secret_keys
         columns = {
             str(column): _reencrypt_column(database, column, secret_keys, progress)
             for column in ENCRYPTED_COLUMNS
@@ -118,6 +149,62 @@ def secrets_rotate() -> None:
     summary = f"Values re-encrypted: {reencrypted}. Values that already used the current key: {unchanged}."
     print_result(result, summary, *undecryptable)
     sys.exit(1 if undecryptable else 0)
+
+
+@secrets.command("reset")
+@click.option("--yes", is_flag=True, help="Delete the encrypted values without asking.")
+def secrets_reset(*, yes: bool) -> None:
+    """Continue with a new secret key after the old one is lost.
+
+    This deletes what only the lost key can decrypt: the server keys, the secrets of sources and
+    callbacks, the headers of callbacks, and members' notification URLs. Events, client secrets,
+    device logins and passkeys stay. Stop every server first.
+
+    The new key is RESTANTE_SECRET_KEY. Without that variable, SQLite uses secret.key in the
+    instance folder, which the command creates if necessary.
+    """
+    settings = load_secret_key(load_settings())
+    with open_without_key(settings) as database:
+        lost = database.run(partial(_find_lost_values, secret_keys=settings.secret_keys))
+    require_no_server(settings)
+    listed = "".join(f"\n  {column.contents}: {len(rows)}" for column, rows in lost.items())
+    confirm_destruction(
+        f"This permanently deletes these values from {settings.redacted_database_url}:{listed}\n"
+        "If the old key may still exist, for example in the server's settings, use it instead.\n"
+        "Delete them?",
+        yes=yes,
+    )
+    place = "RESTANTE_SECRET_KEY" if load_settings().secret_keys else get_key_file(settings)
+    secret_keys, audit = create_missing_key(settings).secret_keys, command_audit_context()
+    with open_without_key(settings) as database:
+        deleted = database.run(partial(reset_secrets, secret_keys=secret_keys, audit=audit))
+    print_result(
+        {"deleted": {str(column): count for column, count in deleted.items()}, "key": str(place)},
+        f"The database now uses the secret key in {place}. Back it up, and start the server.",
+        *(
+            f"Deleted {column.contents}: {count}. {_describe_next_step(column)}"
+            for column, count in deleted.items()
+        ),
+    )
+
+
+def _find_lost_values(
+    session: Session, secret_keys: Sequence[str]
+) -> dict[EncryptedColumn, list[Any]]:
+    """Return what a reset would delete, or fail if the key is not lost."""
+    try:
+        find_token_secret_key(session, secret_keys)
+    except DecryptionFailed:
+        return find_undecryptable(session, secret_keys)
+    raise click.ClickException(
+        "The database accepts the configured secret key, so there is nothing to reset. To replace "
+        "a key that has leaked, see `restante secrets rotate --help`."
+    )
+
+
+def _describe_next_step(column: EncryptedColumn) -> str:
+    is_replaced = column.column is ServerKey.private_encrypted
+    return "Clients get new access tokens automatically." if is_replaced else column.remedy
 
 
 def _reencrypt_column(

@@ -8,7 +8,8 @@ import click
 
 from restante_server.cli.base import command
 from restante_server.cli.output import print_result
-from restante_server.cli.transactions import load_installed_settings, open_database
+from restante_server.cli.transactions import load_server_settings
+from restante_server.config import load_settings
 from restante_server.logs import configure_logging
 from restante_server.run_dir import metrics_folder, run_folder
 from restante_server.startup import check_environment
@@ -23,11 +24,10 @@ def maintain(*, once: bool) -> None:
     already runs them unless RESTANTE_MAINTENANCE is off. It is safe to run several of these
     processes at once.
     """
-    settings = load_installed_settings()
-    with open_database():
-        pass  # Run the same database checks as `serve`.
-    folder = run_folder(settings.database_url)
+    settings = load_settings()
     configure_logging(settings.log_format)
+    settings = load_server_settings(settings)
+    folder = run_folder(settings.database_url)
     check_environment()
     # The web processes on this host serve this process's metrics. prometheus_client reads the
     # variable on import, so it must be set first.

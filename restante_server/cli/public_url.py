@@ -9,7 +9,6 @@ from restante.operations.instance_dir import write_private
 from restante.storage.url import parse_database_url
 from restante_server.config import (
     DEFAULT_PUBLIC_URL,
-    KeyOptionalSettings,
     Settings,
     check_origin,
     load_settings,
@@ -23,7 +22,7 @@ def save_public_url(settings: Settings) -> None:
 
 def find_public_url(settings: Settings | None = None) -> str | None:
     """Return the configured URL, or else the URL of the last local server on this database."""
-    settings = settings or load_settings(KeyOptionalSettings)
+    settings = settings or load_settings()
     if settings.has_public_url:
         return settings.public_url
     try:

@@ -21,9 +21,8 @@ from urllib.parse import urlsplit
 import click
 from sqlalchemy import Engine
 
-from restante.auth.server_keys import TokenKeys
 from restante.operations import epochs
-from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
+from restante.operations.instance_dir import lock_for_serving, require_writable
 from restante.storage import migrate as schema
 from restante.storage.diagnostics import Severity, check_server
 from restante.storage.engine import make_engine
@@ -35,7 +34,11 @@ from restante_server.cli.base import command
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
 from restante_server.cli.output import format_result
 from restante_server.cli.public_url import save_public_url
-from restante_server.cli.transactions import load_installed_settings
+from restante_server.cli.transactions import (
+    check_installed_key,
+    prepare_for_serving,
+    require_database,
+)
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.demo.ports import is_local_only, open_demo_ports
@@ -148,17 +151,17 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     The server also runs background maintenance, unless RESTANTE_MAINTENANCE is off.
     """
     host = normalize_host(host)
-    if not demo:
-        load_installed_settings()
     settings, port = load_serve_settings(host, port)
+    if not demo:
+        require_database(settings)
     configure_logging(settings.log_format)
     check_environment()
     workers = _count_workers(settings, workers)
     require_writable(settings.instance)
+    check_installed_key(settings)  # A wrong key must stop the start before anything has changed.
     banner_data: dict[str, Any] = {"url": settings.public_url}
     text = f"Restante is running at {settings.public_url}"
     if settings.embedded:
-        make_database_file(settings.database_file)
         lock_for_serving(settings.database_file)  # The lock survives the fork.
     require_free_port(host, port)
     engine = make_engine(settings.database_url, busy_seconds=10)
@@ -173,7 +176,7 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
         location = settings.instance, settings.database_url
         epochs.check_seen(*location, database.run(epochs.current))
         epochs.save_seen(*location, database.run(epochs.advance))
-        database.run(TokenKeys(settings.public_url, settings.secret_keys).ensure_active_key)
+        settings = prepare_for_serving(settings, database)
         if demo and settings.embedded:
             demo_tenant = make_demo(database, settings.instance, settings.public_url)
             if demo_tenant is not None:

@@ -29,7 +29,7 @@ from restante_server.cli.if_missing import describe_creation, get_or_create
 from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import get_admin_caller, run_as_admin
-from restante_server.config import load_settings
+from restante_server.secret_key import list_command_secret_keys
 
 SECRET_VARIABLE = "RESTANTE_SOURCE_SECRET"
 RECIPIENT_HELP = "The name or ID of an agent that gets the events. Repeat the option for more."
@@ -167,7 +167,13 @@ def create(
     def add(session: Session) -> Source:
         admin, settings = get_admin_caller(session, tenant), base.select_given(options)
         return manage.create_source(
-            session, admin, _open_secrets(), name=name, scheme=provider, secret=secret, **settings
+            session,
+            admin,
+            _open_secrets(session),
+            name=name,
+            scheme=provider,
+            secret=secret,
+            **settings,
         )
 
     with _explain_refused_recipients():
@@ -314,7 +320,7 @@ def delete(tenant: str, reference: str) -> None:
 def _update(tenant: str, reference: str, **changes: Any) -> Source:
     def work(session: Session, admin: AdminCaller) -> Source:
         source_id = _get_source(session, admin, reference).public_id
-        return manage.update_source(session, admin, _open_secrets(), source_id, **changes)
+        return manage.update_source(session, admin, _open_secrets(session), source_id, **changes)
 
     with _explain_refused_recipients():
         return run_as_admin(tenant, work)
@@ -330,8 +336,8 @@ def _explain_refused_recipients() -> Iterator[None]:
         ) from None
 
 
-def _open_secrets() -> source_secrets.SourceSecrets:
-    return source_secrets.SourceSecrets(load_settings().secret_keys)
+def _open_secrets(session: Session) -> source_secrets.SourceSecrets:
+    return source_secrets.SourceSecrets(list_command_secret_keys(session))
 
 
 def _get_source(session: Session, admin: AdminCaller, reference: str) -> Source:

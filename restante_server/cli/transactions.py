@@ -6,8 +6,11 @@ A transaction may be retried, so prompt and print outside of it.
 from __future__ import annotations
 
 import getpass
+import logging
+import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from typing import Concatenate, ParamSpec, TypeVar
 
 import click
@@ -17,22 +20,32 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import get_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.errors import RestanteError, TrialRestore
 from restante.models.members import Role
-from restante.operations import epochs
+from restante.notifications.registry import count_live_nodes
+from restante.operations import epochs, sqlite_files
+from restante.operations.instance_dir import describe_unusable_folder, lock_for_serving
+from restante.operations.reencrypt import list_decryption_warnings
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante.storage.url import check_database_url
 from restante_server.app_root import MIGRATIONS
-from restante_server.config import KeyOptionalSettings, Settings, load_settings
+from restante_server.config import Settings, SettingsError, load_settings
 from restante_server.engine_context import build_engine_context
+from restante_server.secret_key import check_secret_key, load_secret_key, unlock
 
 COMMAND_READ_TIMEOUT_SECONDS = 3600
 BUSY_TIMEOUT_SECONDS = 10
 
 P = ParamSpec("P")
 T = TypeVar("T")
+log = logging.getLogger("restante.start")
+
+
+class DatabaseMissing(RestanteError):
+    """The SQLite file does not exist."""
 
 
 def run(work: Callable[Concatenate[Session, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -75,36 +88,86 @@ def get_admin_caller(session: Session, tenant: str) -> AdminCaller:
 
 @contextmanager
 def open_database(settings: Settings | None = None) -> Iterator[Database]:
-    """Open the configured database, check its schema, and close its connections afterwards."""
-    settings = settings or load_installed_settings()
+    """Open the configured database, check its schema and the secret key, and close it afterwards."""
+    settings = settings or load_settings()
+    with open_without_key(settings) as database:
+        database.context = build_engine_context(unlock(settings, database))
+        yield database
+
+
+@contextmanager
+def open_without_key(settings: Settings) -> Iterator[Database]:
+    """Like `open_database`, but leave the secret key to the caller."""
     with open_engine(settings) as engine:
         migrate.check(engine, MIGRATIONS)
-        database = Database(engine, context=build_engine_context(settings), marks_commits=True)
+        database = Database(engine, marks_commits=True)
         database.run(epochs.current)  # Raises if the database is an unfinished copy.
         yield database
 
 
-def load_installed_settings() -> Settings:
-    """Load the settings, but fail before that creates a secret key for a missing database.
+def check_installed_key(settings: Settings) -> Settings:
+    """Check the secret key before an upgrade, and return the settings with it. This changes nothing."""
+    settings = load_secret_key(settings)
+    if is_database_missing(settings):
+        return settings
+    with open_engine(settings) as engine:
+        return check_secret_key(settings, Database(engine))
 
-    A stray key would be mistaken for the saved one when a backup is restored to this folder.
-    """
-    require_database(load_settings(KeyOptionalSettings))
-    return load_settings()
+
+def load_server_settings(settings: Settings) -> Settings:
+    """Check the database for a process that keeps running, and return the settings to run with."""
+    with open_without_key(settings) as database:
+        return prepare_for_serving(settings, database)
+
+
+def prepare_for_serving(settings: Settings, database: Database) -> Settings:
+    """Like `load_server_settings`, for an open database with this release's schema."""
+    settings = unlock(settings, database, creates_token_key=True)
+    warnings = database.run(lambda s: list_decryption_warnings(s, settings.secret_keys))
+    for message in warnings.values():
+        log.warning(message, extra={"tag": "undecryptable"})
+    if not database.run(epochs.is_trial):
+        return settings
+    log.warning(TrialRestore().detail, extra={"tag": "trial_restore"})
+    return settings.for_trial()
+
+
+def require_no_server(settings: Settings) -> None:
+    """Fail if a server is running. On SQLite, none can start until the command has ended."""
+    if not settings.embedded:
+        with open_without_key(settings) as database:
+            require_idle(settings, database, "database")
+        return
+    lock = lock_for_serving(settings.database_file)
+    click.get_current_context().call_on_close(partial(os.close, lock))
+    sqlite_files.require_unused(settings.database_file)
+
+
+def require_idle(settings: Settings, database: Database, label: str) -> None:
+    """Fail if a server has recently used the database. `label` is its name in the error."""
+    if nodes := database.run(count_live_nodes):
+        raise click.ClickException(
+            f"The {label} {settings.redacted_database_url} is in use (running processes: {nodes}). "
+            "Stop every `restante serve` and `restante maintain` first. If none is running, wait "
+            "30 seconds and try again."
+        )
 
 
 def is_database_missing(settings: Settings) -> bool:
-    """Return whether the SQLite file is known not to exist."""
+    """Return whether the SQLite file does not exist. Raises SettingsError if that is unknown."""
     try:
         return settings.embedded and not settings.database_file.exists()
-    except OSError:  # The next use of the folder reports that it cannot be read.
-        return False
+    except OSError as error:
+        message = f"Cannot use {settings.database_file}: {error.strerror}."
+        if settings.uses_default_database:
+            message = describe_unusable_folder(settings.instance, error)
+        raise SettingsError(message) from None
 
 
 def require_database(settings: Settings) -> None:
     """Fail if the SQLite file does not exist, as when a command runs in the wrong folder."""
     if is_database_missing(settings):
-        raise click.ClickException(
+        raise DatabaseMissing(
             f"There is no database at {settings.database_file}. Change to the server's data "
             "folder, or set RESTANTE_INSTANCE or RESTANTE_DATABASE_URL as for the server. For a "
             "new installation, run `restante init`, or `restante db upgrade` for only the tables."

@@ -59,6 +59,7 @@ from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
+from restante_server.streams import OpenStreams
 from restante_server.tracing import flush_spans, make_tracer_provider
 
 LOCK_FILE = "maintenance.lock"
@@ -205,7 +206,9 @@ class Runtime:
         ]
         self.jobs = JobGroup(jobs)
         self.maintenance: HostMaintenance | None = None
-        if state.settings.maintenance == "on":
+        if state.settings.maintenance == "on" and state.egress.is_trial:
+            self.maintenance = HostMaintenance(self.database, folder)
+        elif state.settings.maintenance == "on":
             dispatcher = make_dispatcher(
                 self.database,
                 state.settings,
@@ -261,8 +264,9 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
     egress = make_egress(settings)
     dispatcher = make_dispatcher(database, settings, egress, hub, tracer_provider)
     notifier = make_member_notifier(database, settings, egress)
+    senders = () if egress.is_trial else (dispatcher, notifier)
     jobs = [
-        *make_maintenance_jobs(database, dispatcher, notifier),
+        *make_maintenance_jobs(database, *senders),
         _make_history_job(database, counters),
     ]
     checks = _detect_lost_commits(LostCommitDetector(), database)
@@ -272,6 +276,9 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
             return JobGroup(jobs).run_once()
         updater = stats.MetricsUpdater(metrics, [database])
         poll = NotificationPollJob(database, hub, deduplicator)
+        # This process has no streams, but commands that need an idle database must notice it.
+        no_streams = OpenStreams(hub, limit=0, heartbeat_seconds=settings.heartbeat_seconds)
+        jobs += [streams.StreamRegistryJob(database, no_streams)]
         _run_until_signal(JobGroup([*checks, poll, *jobs, _make_metrics_job(database, updater)]))
         return {}
     finally:

@@ -9,7 +9,6 @@ import resource
 import sys
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import Any, NoReturn
 
 from gevent import get_hub
@@ -23,6 +22,7 @@ from restante_server.config import Settings
 from restante_server.demo.ports import DemoPorts
 from restante_server.extensions import AppState
 from restante_server.jobs.runtime import Runtime
+from restante_server.release import import_lazy_modules
 from restante_server.run_dir import metrics_folder, run_folder
 from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
@@ -62,8 +62,7 @@ class GunicornApplication(BaseApplication):
     ) -> None:
         # All workers share the application's modules. Each creates its own objects after the fork.
         self._create_app = partial(import_app().create_app, settings, local_demo=local_demo)
-        # Otherwise the first MCP request would import this, and block its worker for a second.
-        import_module("blueprints.mcp.endpoint")
+        import_lazy_modules()
         self._options = options
         self._flask: Any = None
         self._mark = SharedMark()

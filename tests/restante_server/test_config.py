@@ -13,9 +13,7 @@ import pytest
 
 from restante.operations.instance_dir import (
     InstanceError,
-    load_or_create_secret,
     lock_for_serving,
-    make_database_file,
     write_private,
 )
 from restante_server.config import Settings, SettingsError, load_settings
@@ -151,8 +149,6 @@ def test_all_errors_are_reported_together(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("given", "words"),
     [
-        ({"database_url": SERVER}, "RESTANTE_SECRET_KEY is not set"),
-        ({"database_url": SERVER}, "secrets.token_urlsafe(48)"),
         ({"maintenance": "off"}, "RESTANTE_MAINTENANCE=off"),
         ({"payload_limit_bytes": 128 * 1024, "body_limit_bytes": 64 * 1024}, "larger than"),
         ({"oidc_issuer": "https://idp.example"}, "must be set together"),
@@ -194,26 +190,13 @@ def test_secrets_are_not_shown(tmp_path: Path) -> None:
     assert not [f for f in setting_errors(tmp_path, secret_key="weak-and-secret") if "weak" in f]
 
 
-def test_embedded_mode_creates_a_private_secret_key(tmp_path: Path) -> None:
-    first = load(tmp_path / "i")
-    file = tmp_path / "i" / "secret.key"
-    assert stat.S_IMODE(file.stat().st_mode) == 0o600
-    assert stat.S_IMODE(file.parent.stat().st_mode) == 0o700
-    assert len(first.secret_keys[0]) >= 32
-    assert load(tmp_path / "i").secret_keys == first.secret_keys
-    assert load(tmp_path / "j").secret_keys != first.secret_keys
+def test_loading_the_settings_creates_no_secret_key(tmp_path: Path) -> None:
+    assert load(tmp_path / "i").secret_keys == ()
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
-    load_or_create_secret(tmp_path)
-    (tmp_path / "secret.key").chmod(0o644)
-    (fault,) = setting_errors(tmp_path)
-    assert "Other users can access" in fault
-
-
-def test_no_key_file_is_created_when_the_key_is_set(tmp_path: Path) -> None:
-    load(tmp_path / "i", secret_key=SECRET)
-    assert not (tmp_path / "i" / "secret.key").exists()
+def test_previous_key_does_not_replace_a_missing_key(tmp_path: Path) -> None:
+    assert load(tmp_path, secret_key_previous=SECRET).secret_keys == ()
 
 
 def test_one_serve_per_sqlite_file(tmp_path: Path) -> None:
@@ -248,15 +231,3 @@ def test_write_private_replaces_the_file(tmp_path: Path) -> None:
     assert file.read_text() == "two"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert [path.name for path in tmp_path.iterdir()] == ["f"]
-
-
-def test_new_sqlite_file_is_private_and_existing_file_is_untouched(tmp_path: Path) -> None:
-    file = tmp_path / "i" / "mail.db"
-    make_database_file(file)
-    assert (file.stat().st_mode & 0o777, file.parent.stat().st_mode & 0o777) == (0o600, 0o700)
-    file.write_bytes(b"x")
-    file.chmod(0o640)
-    make_database_file(file)
-    assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"x", 0o640)
-    with pytest.raises(InstanceError, match=r"Cannot open .*x\.db: "):
-        make_database_file(file / "x.db")

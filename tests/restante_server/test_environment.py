@@ -131,13 +131,6 @@ def test_value_is_read_from_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert load_settings().secret_keys == (SECRET_KEY,)
 
 
-def test_damaged_key_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("RESTANTE_SECRET_KEY")
-    (tmp_path / "secret.key").touch(0o600)
-    with pytest.raises(SettingsError, match="contains no key"):
-        load_settings()
-
-
 def test_read_only_instance_folder_is_refused() -> None:
     folder = Path("/System" if sys.platform == "darwin" else "/proc")  # Even root cannot write.
     with pytest.raises(InstanceError, match=f"RESTANTE_INSTANCE is {folder}, but must be a folder"):

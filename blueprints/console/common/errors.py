@@ -134,6 +134,8 @@ def _choose_error_page(error: Exception) -> ErrorPage:
         return ErrorPage(422, error.title, error.detail)
     if isinstance(error, errors.LimitReached):
         return ErrorPage(409, "Limit reached", error.detail)
+    if isinstance(error, errors.TrialRestore):
+        return ErrorPage(409, "Nothing was sent", error.detail)
     if isinstance(error, HTTPException):
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
     if isinstance(error, errors.Overloaded) or is_database_refusal(error):

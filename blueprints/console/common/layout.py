@@ -29,7 +29,7 @@ from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
 from restante.reporting.used_features import list_unused_features
 from restante.storage.clock import database_now
-from restante_server.extensions import db, htmx
+from restante_server.extensions import app_state, db, htmx
 
 blueprint = Blueprint("layout", __name__)
 
@@ -112,6 +112,7 @@ def build_template_context() -> dict[str, Any]:
         "error": None,
         "field": None,
         "errors": {},
+        "is_trial": app_state().egress.is_trial,
     }
     if not current_user.is_authenticated:
         return context

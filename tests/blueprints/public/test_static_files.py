@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import gzip
-import os
-from pathlib import Path
 
 import pytest
 
 from blueprints.public import static_files
-from blueprints.public.static_files import STATIC_ROOT
+from restante_server.app_root import APP_ROOT
 from tests.support.world import World
 
 pytestmark = pytest.mark.quick
@@ -21,7 +19,11 @@ GZIP = {"Accept-Encoding": "gzip"}
 def test_file_is_compressed_only_if_the_client_accepts_gzip(world: World, name: str) -> None:
     client, url = world.app.test_client(), f"/static/{name}"
     with client.get(url) as plain, client.get(url, headers=GZIP) as compressed:
-        assert plain.data == gzip.decompress(compressed.data) == (STATIC_ROOT / name).read_bytes()
+        assert (
+            plain.data
+            == gzip.decompress(compressed.data)
+            == (APP_ROOT / "static" / name).read_bytes()
+        )
     assert (plain.content_encoding, compressed.content_encoding) == (None, "gzip")
     assert plain.content_type == compressed.content_type
     assert plain.headers["ETag"] != compressed.headers["ETag"]
@@ -55,15 +57,12 @@ def test_content_of_a_release_is_revalidated_before_each_use(
 
 @pytest.mark.parametrize("headers", [{}, GZIP])
 def test_changed_file_with_the_same_size_and_time_is_sent_again(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, headers: dict[str, str]
+    world: World, monkeypatch: pytest.MonkeyPatch, headers: dict[str, str]
 ) -> None:
     """A reproducible build gives the files of every release the same modification time."""
-    script = tmp_path / "page.js"
-    monkeypatch.setattr(static_files, "STATIC_ROOT", tmp_path)
     for release in (1, 2):
-        script.write_text(f"const release = {release};")
-        os.utime(script, (0, 0))
-        static_files._load_file.cache_clear()  # An upgrade restarts the server.
+        files = {"page.js": f"const release = {release};".encode()}
+        monkeypatch.setattr(static_files, "STATIC_FILES", files)
         response = world.client.get("/static/page.js", headers=headers)
         assert response.status_code == 200
         headers = headers | {"If-None-Match": response.headers["ETag"]}

@@ -14,7 +14,6 @@ from pymysql.constants import CR
 from sqlalchemy import create_engine
 from sqlalchemy.exc import DBAPIError
 
-from restante.auth.server_keys import TokenKeys
 from restante.operations import epochs
 from restante.storage.diagnostics import Finding, check_server
 from restante.storage.engine import make_engine
@@ -34,22 +33,6 @@ def settings(database: TestDatabase, **given: Any) -> Settings:
 
 def subjects(findings: Iterable[Finding]) -> list[str]:
     return [finding.subject for finding in findings]
-
-
-def test_reports_server_key_that_cannot_be_decrypted(database: TestDatabase) -> None:
-    ours = settings(database)
-    assert list(doctor.check_server_keys(ours, database)) == []  # the check does not create a key
-    assert (
-        list(database.run(lambda s: TokenKeys("http://x", (SECRET_KEY,)).load_public_keys(s))) == []
-    )
-    database.run(TokenKeys("http://x", (SECRET_KEY,)).ensure_active_key)
-    assert list(doctor.check_server_keys(ours, database)) == []
-    other = settings(database, secret_key="another-secret-key-that-is-long-enough")
-    (finding,) = doctor.check_server_keys(other, database)
-    assert finding.level == "refused"
-    assert "RESTANTE_SECRET_KEY_PREVIOUS" in finding.message
-    both = settings(database, secret_key=other.secret_key, secret_key_previous=SECRET_KEY)
-    assert list(doctor.check_server_keys(both, database)) == []
 
 
 def test_reports_overdue_timers(database: TestDatabase) -> None:

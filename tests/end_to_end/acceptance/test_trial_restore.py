@@ -1,0 +1,132 @@
+"""Follow "Try a backup" beside a running server. The real endpoint must get nothing from the copy."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pymysql
+import pytest
+from sqlalchemy.engine import make_url
+
+from tests.docs.pages import find_blocks
+from tests.end_to_end.acceptance.installation import Installation, open_installation
+from tests.support.processes import Process
+from tests.support.serving import SECRET_KEY, LiveServer
+from tests.support.waiting import wait_until
+
+PAGE = "upgrade-and-back-up"
+DOCUMENTED_URL = "mysql://restante_trial:…@127.0.0.1/restante_trial"
+BANNER = "This server runs on a trial restore"
+
+
+class GuideServer(LiveServer):
+    """A server that the guide's commands start for the first time."""
+
+    def __init__(
+        self, site: Installation, commands: str, database_url: str, **variables: str
+    ) -> None:
+        self._site, self._variables = site, site.endpoint.settings | variables
+        self._commands: str | None = commands
+        super().__init__(database_url, log=site.folder / "copy.log", settings=self._variables)
+
+    def _start(self) -> Process:
+        commands, self._commands = self._commands, None
+        if commands is None:
+            return super()._start()
+        return self._site.start_shell(commands.replace("8001", str(self.port)), self._variables)
+
+
+def check_that_the_copy_sends_nothing(site: Installation, copy: LiveServer) -> None:
+    """Give the copy every reason to call the endpoint, also after a restart."""
+    deployment, requests = site.deployment, list(site.requests)
+    for number in range(2):
+        deployment.renew_tokens(copy)
+        deployment.publish(type="copy")
+        marker = deployment.publish(type="copy", delay_seconds=2)["event_id"]
+        assert "trial restore" in site.register_callback().json["detail"]
+        member = site.sign_in(copy, f"admin-{number}@example.com")
+        assert BANNER in member.page.text
+        form = {**member.page.form("/account/notifications"), "format": "ntfy"}
+        url = f"https://localhost:{site.endpoint.port}/phone"
+        member.post("/account/notifications", **{**form, "url": url})
+        for action in ("/account/notifications/test", f"/callbacks/{site.callback_id}/test"):
+            assert "sends no callbacks" in member.http.post(action, data=form).text
+        wait_until(
+            lambda path=f"A/inbox/{marker}": deployment.agent.get(path).status_code == 200,  # type: ignore[misc]  # The default binds the loop's value.
+            "the copy's jobs to run",
+        )
+        copy.restart()
+    assert copy.stop() == 0
+    copy.command.text("maintain", "--once")
+    assert "trial_restore" in copy.command.text("doctor")
+    assert site.requests == requests
+
+
+def check_that_a_real_restore_resumes(site: Installation, copy: LiveServer) -> None:
+    copy.command.text("db", "restored")
+    copy.restart()
+    wait_until(lambda: site.handled.count("copy") == 4, "the events", timeout_seconds=120)
+    assert BANNER not in site.sign_in(copy, "last@example.com").page.text
+
+
+def test_copy_of_a_sqlite_backup_contacts_nobody(tmp_path: Path) -> None:
+    with open_installation(tmp_path) as site:
+        backup = str(tmp_path / "backup.db")
+        site.served.command.text("db", "backup", backup)
+        (tmp_path / "restante-secret.key").write_text(SECRET_KEY)
+        for words in (("restore", backup, "--yes"), ("restored",)):
+            assert site.served.command.run("db", *words, "--trial").returncode == 1
+        assert BANNER not in site.sign_in(site.served, "first@example.com").page.text
+
+        (commands,) = find_blocks("Try a SQLite backup", "sh", page=PAGE)
+        with GuideServer(site, commands, "", BACKUP=backup) as copy:
+            (instance,) = tmp_path.glob("tmp.*/instance")
+            copy.settings |= {"RESTANTE_INSTANCE": str(instance), "RESTANTE_SECRET_KEY": ""}
+            check_that_the_copy_sends_nothing(site, copy)
+            check_that_a_real_restore_resumes(site, copy)
+
+
+@contextmanager
+def create_trial_database(database_url: str) -> Iterator[str]:
+    url = make_url(database_url)
+    name = f"{url.database}_trial"
+    with pymysql.connect(host=url.host, port=url.port or 3306, user="root") as connection:
+        connection.cursor().execute(f"CREATE OR REPLACE DATABASE `{name}` CHARACTER SET utf8mb4")
+        try:
+            yield name
+        finally:
+            connection.cursor().execute(f"DROP DATABASE `{name}`")
+
+
+@pytest.mark.one_server("mariadb")
+def test_copy_of_a_dump_contacts_nobody(migrated_database_url: str, tmp_path: Path) -> None:
+    url = make_url(migrated_database_url)
+    client_options = ["--no-defaults", f"--host={url.host}", f"--port={url.port}", "--user=root"]
+    with (
+        open_installation(tmp_path, migrated_database_url) as site,
+        create_trial_database(migrated_database_url) as name,
+    ):
+        refused = site.served.command.run("db", "restored", "--trial")
+        assert "is in use" in refused.stderr
+        assert site.served.stop() == 0  # A new dump would show its processes for 30 seconds.
+        dump = tmp_path / "dump.sql"
+        options = ["--single-transaction", "--hex-blob", f"--result-file={dump}"]
+        program = shutil.which("mysqldump") or "mariadb-dump"
+        subprocess.run([program, *client_options, *options, str(url.database)], check=True)
+
+        trial_url = url.set(database=name).render_as_string(hide_password=False)
+        (commands,) = find_blocks("Try a MySQL or MariaDB dump", "sh", page=PAGE)
+        commands = commands.replace(DOCUMENTED_URL, trial_url)
+        commands = commands.replace(
+            "mysql restante_trial", f"mysql {' '.join(client_options)} {name}"
+        )
+        variables = {"BACKUP": str(dump), "RESTANTE_SECRET_KEY": SECRET_KEY}
+        with GuideServer(site, commands, trial_url, **variables) as copy:
+            (instance,) = tmp_path.glob("tmp.*/instance")
+            copy.settings["RESTANTE_INSTANCE"] = str(instance)
+            check_that_the_copy_sends_nothing(site, copy)
+            check_that_a_real_restore_resumes(site, copy)
