@@ -142,6 +142,12 @@ def delete_secrets(session: Session, callback_id: bytes) -> None:
     session.execute(delete(CallbackSecret).where(CallbackSecret.callback_id == callback_id))
 
 
+def delete_headers(session: Session, callback_ids: Sequence[bytes]) -> None:
+    """Delete the gateway headers of callbacks."""
+    callbacks = update(Callback).where(Callback.callback_id.in_(callback_ids))
+    session.execute(callbacks.values(headers_encrypted=None, header_names=()))
+
+
 def encryption_context(secret_id: bytes) -> str:
     """Return the associated data that binds a secret's ciphertext to its row."""
     return encode_id(Prefix.KEY, secret_id)

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     Index,
+    String,
     Text,
 )
 from sqlalchemy.orm import Mapped, mapped_column
@@ -52,7 +53,7 @@ class OpenStream(Model):
 
 
 class Node(Model):
-    """One process that serves streams.
+    """One server or maintenance process.
 
     It counts as dead once its heartbeat (seen_at) is too old.
     """
@@ -61,6 +62,8 @@ class Node(Model):
 
     node_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     seen_at: Mapped[datetime]
+    secret_key_ids: Mapped[str | None] = mapped_column(String(64))
+    """The IDs of the process's secret keys, separated by spaces. An ID does not reveal its key."""
 
 
 class SubscribeTicket(Model):

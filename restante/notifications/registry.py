@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.context import context
+from restante.crypto import derive_key
 from restante.models.notifications import Node, OpenStream
 from restante.storage.clock import clock_offset, database_now, utc_now_plus
 from restante.storage.loading import change_rows, insert_many
@@ -90,7 +92,9 @@ def record_heartbeat(session: Session, node_id: bytes, *, count: bool = True) ->
     now = utc_now_plus(clock_offset(session) // timedelta(microseconds=1))
     changed = change_rows(session, update(Node).where(Node.node_id == node_id).values(seen_at=now))
     if not changed:
-        session.execute(insert(Node).values(node_id=node_id, seen_at=now))
+        schedule = context(session).key_schedule
+        key_ids = None if schedule is None else " ".join(map(_identify_key, schedule.secret_keys))
+        session.execute(insert(Node).values(node_id=node_id, seen_at=now, secret_key_ids=key_ids))
         return None
     query = select(func.count()).select_from(OpenStream).where(OpenStream.node_id == node_id)
     return session.execute(query).scalar_one() if count else 0
@@ -110,9 +114,20 @@ def remove_node(session: Session, node_id: bytes) -> None:
 
 def count_live_nodes(session: Session) -> int:
     """Return the number of server processes that are using this database."""
-    is_live = Node.seen_at > database_now(session) - NODE_TIMEOUT
-    query = select(func.count()).select_from(Node).where(is_live)
-    return session.execute(query).scalar_one()
+    return len(load_heartbeats(session))
+
+
+def load_heartbeats(session: Session, *, lacking_key: str | None = None) -> dict[bytes, datetime]:
+    """Return the last heartbeat of each live node, or of those known to lack a secret key."""
+    query = select(Node.node_id, Node.seen_at)
+    query = query.where(Node.seen_at > database_now(session) - NODE_TIMEOUT)
+    if lacking_key is not None:
+        query = query.where(~Node.secret_key_ids.contains(_identify_key(lacking_key)))
+    return {row.node_id: row.seen_at for row in session.execute(query)}
+
+
+def _identify_key(secret_key: str) -> str:
+    return derive_key(secret_key, "key id")[:8].hex()
 
 
 def prune_nodes(session: Session) -> int:

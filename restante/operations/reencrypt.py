@@ -164,7 +164,7 @@ def reencrypt_batch(
     return ReencryptResult(last, reencrypted, already_current, tuple(undecryptable))
 
 
-def find_undecryptable(
+def list_undecryptable(
     session: Session, secret_keys: Sequence[str]
 ) -> dict[EncryptedColumn, list[Any]]:
     """Return the primary keys of the rows that none of the keys decrypts, for each such column."""
@@ -196,7 +196,7 @@ def list_decryption_warnings(session: Session, secret_keys: Sequence[str]) -> di
             f"Some {target.contents} ({len(keys)} in total) were encrypted with a different key. "
             f"Put that key in RESTANTE_SECRET_KEY_PREVIOUS, or replace them. {target.remedy}"
         )
-        for target, keys in find_undecryptable(session, secret_keys).items()
+        for target, keys in list_undecryptable(session, secret_keys).items()
     }
 
 
@@ -211,15 +211,14 @@ def reset_secrets(
         The number of deleted values in each column that had any.
     """
     server_keys.lock_keys(session)
-    lost = find_undecryptable(session, secret_keys)
+    lost = list_undecryptable(session, secret_keys)
     for target, keys in lost.items():
         for start in range(0, len(keys), BATCH_SIZE):
-            is_lost = target.key.in_(keys[start : start + BATCH_SIZE])
+            batch = keys[start : start + BATCH_SIZE]
             if target.column is Callback.headers_encrypted:  # The row is the callback itself.
-                without_headers = {"headers_encrypted": None, "header_names": ()}
-                session.execute(update(Callback).where(is_lost).values(without_headers))
+                callback_secrets.delete_headers(session, batch)
             else:
-                session.execute(delete(target.column.table).where(is_lost))
+                session.execute(delete(target.column.table).where(target.key.in_(batch)))
     token_keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)
     token_keys.get_active_key(session, database_now(session))
     counts = {target: len(keys) for target, keys in lost.items()}

@@ -29,6 +29,7 @@ from restante_server.cli.audit import describe_verification, verify_audit_log
 from restante_server.cli.base import Group, clean_up_when_stopped, confirm_destruction
 from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.progress import Progress
+from restante_server.cli.running_servers import require_idle, require_no_server
 from restante_server.cli.transactions import (
     COMMAND_READ_TIMEOUT_SECONDS,
     check_installed_key,
@@ -37,8 +38,6 @@ from restante_server.cli.transactions import (
     open_engine,
     open_without_key,
     require_database,
-    require_idle,
-    require_no_server,
 )
 from restante_server.config import PUBLIC_URL_FILE, Settings, load_settings
 from restante_server.escaping import escape_unprintable
@@ -233,7 +232,7 @@ def db_copy(url: str) -> None:
 
         epoch, activity, contents = source.run(copy_tables)
         progress.start_step("Checking that the source is unchanged")
-        require_idle(settings, source, "source database")
+        require_idle(source, "source database")
         if source.run(copy.checksum_activity) != activity:
             raise CopyError(
                 "The source database changed during the copy, so the copy is incomplete. Stop all "
@@ -290,7 +289,7 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
         else:
             # Read all tables from one snapshot, however long the copy takes.
             database = Database(engine.execution_options(isolation_level="REPEATABLE READ"))
-        require_idle(settings, database, f"{label} database")
+        require_idle(database, f"{label} database")
         yield database
 
 

@@ -23,7 +23,7 @@ from restante.models.auth import ServerKey
 from restante.operations.reencrypt import (
     ENCRYPTED_COLUMNS,
     EncryptedColumn,
-    find_undecryptable,
+    list_undecryptable,
     reencrypt_batch,
     reset_secrets,
 )
@@ -31,10 +31,10 @@ from restante.storage.transaction import Database
 from restante_server.cli.base import Group, confirm_destruction
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
+from restante_server.cli.running_servers import require_no_server, require_servers_have_key
 from restante_server.cli.transactions import (
     command_audit_context,
     open_without_key,
-    require_no_server,
     run,
 )
 from restante_server.config import load_settings
@@ -114,21 +114,19 @@ def secrets() -> None:
 def secrets_rotate() -> None:
     """Re-encrypt stored secrets with a new secret key.
 
-    Put the new key in RESTANTE_SECRET_KEY and the old key in RESTANTE_SECRET_KEY_PREVIOUS. Restart
-    every server with these two settings first, because a server cannot read the new values without
-    the new key. If the command is interrupted, run it again to resume. It exits with status 1 if
-    neither key can decrypt a value.
+    Put the new key in RESTANTE_SECRET_KEY and the old key in RESTANTE_SECRET_KEY_PREVIOUS, and
+    restart every server with both first. If the command is interrupted, run it again to resume. It
+    exits with status 1 if neither key can decrypt a value.
     """
     settings = load_settings()
-    with (
-        open_without_key(settings) as database,
-        Progress("Re-encrypting", unit="values") as progress,
-    ):
+    with open_without_key(settings) as database:
         secret_keys = unlock(settings, database).secret_keys
-        columns = {
-            str(column): _reencrypt_column(database, column, secret_keys, progress)
-            for column in ENCRYPTED_COLUMNS
-        }
+        require_servers_have_key(database, secret_keys[0])
+        with Progress("Re-encrypting", unit="values") as progress:
+            columns = {
+                str(column): _reencrypt_column(database, column, secret_keys, progress)
+                for column in ENCRYPTED_COLUMNS
+            }
         reencrypted = sum(counts["reencrypted"] for counts in columns.values())
         unchanged = sum(counts["already_current"] for counts in columns.values())
         undecryptable = [
@@ -165,7 +163,7 @@ def secrets_reset(*, yes: bool) -> None:
     """
     settings = load_secret_key(load_settings())
     with open_without_key(settings) as database:
-        lost = database.run(partial(_find_lost_values, secret_keys=settings.secret_keys))
+        lost = database.run(partial(_list_lost_values, secret_keys=settings.secret_keys))
     require_no_server(settings)
     listed = "".join(f"\n  {column.contents}: {len(rows)}" for column, rows in lost.items())
     confirm_destruction(
@@ -188,14 +186,14 @@ def secrets_reset(*, yes: bool) -> None:
     )
 
 
-def _find_lost_values(
+def _list_lost_values(
     session: Session, secret_keys: Sequence[str]
 ) -> dict[EncryptedColumn, list[Any]]:
     """Return what a reset would delete, or fail if the key is not lost."""
     try:
         find_token_secret_key(session, secret_keys)
     except DecryptionFailed:
-        return find_undecryptable(session, secret_keys)
+        return list_undecryptable(session, secret_keys)
     raise click.ClickException(
         "The database accepts the configured secret key, so there is nothing to reset. To replace "
         "a key that has leaked, see `restante secrets rotate --help`."

@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import getpass
 import logging
-import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from functools import partial
 from typing import Concatenate, ParamSpec, TypeVar
 
 import click
@@ -22,9 +20,8 @@ from restante.accounts.tenants import get_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import RestanteError, TrialRestore
 from restante.models.members import Role
-from restante.notifications.registry import count_live_nodes
-from restante.operations import epochs, sqlite_files
-from restante.operations.instance_dir import describe_unusable_folder, lock_for_serving
+from restante.operations import epochs
+from restante.operations.instance_dir import describe_unusable_folder
 from restante.operations.reencrypt import list_decryption_warnings
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
@@ -130,27 +127,6 @@ def prepare_for_serving(settings: Settings, database: Database) -> Settings:
         return settings
     log.warning(TrialRestore().detail, extra={"tag": "trial_restore"})
     return settings.for_trial()
-
-
-def require_no_server(settings: Settings) -> None:
-    """Fail if a server is running. On SQLite, none can start until the command has ended."""
-    if not settings.embedded:
-        with open_without_key(settings) as database:
-            require_idle(settings, database, "database")
-        return
-    lock = lock_for_serving(settings.database_file)
-    click.get_current_context().call_on_close(partial(os.close, lock))
-    sqlite_files.require_unused(settings.database_file)
-
-
-def require_idle(settings: Settings, database: Database, label: str) -> None:
-    """Fail if a server has recently used the database. `label` is its name in the error."""
-    if nodes := database.run(count_live_nodes):
-        raise click.ClickException(
-            f"The {label} {settings.redacted_database_url} is in use (running processes: {nodes}). "
-            "Stop every `restante serve` and `restante maintain` first. If none is running, wait "
-            "30 seconds and try again."
-        )
 
 
 def is_database_missing(settings: Settings) -> bool:

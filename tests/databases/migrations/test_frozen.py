@@ -57,7 +57,7 @@ CHECKSUMS = {
     },
     "0024": {"sqlite": "8320aa4e591a601f", "mysql": "4966cbdf247e071a"},
     "0025": {"sqlite": "a2bd40b066083b65", "mysql": "27bf83e0faf99c9a"},
-    "0026": {"sqlite": "b7fa0275fdb792d2", "mysql": "7d7133b57d37c775"},
+    "0026": {"sqlite": "5b438e42cc09d86d", "mysql": "a0db52fcbfd5c09c"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

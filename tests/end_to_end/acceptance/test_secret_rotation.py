@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from datetime import timedelta
 from typing import Any
 
@@ -125,17 +124,11 @@ def test_removing_old_secret_key_too_early_fails_at_startup(signed_tenant: Signe
     refused = early.run("serve", "--port", str(signed_tenant.served.port))
     assert refused.returncode == 1
     assert "RESTANTE_SECRET_KEY_PREVIOUS" in refused.stderr
-    told = early.run("secrets", "rotate", "--json")
-    assert told.returncode == 1
-    columns = json.loads(told.stdout)["columns"]
-    (kid,) = columns["restante_server_key.private_encrypted"]["undecryptable"]
-    words = early.run("secrets", "rotate")
-    assert f"Cannot decrypt restante_server_key.private_encrypted in row {kid}" in (words.stdout)
-    assert NEWER_KEY not in words.stdout + words.stderr
-    # The command does not create keys that the server could not decrypt.
-    keys = early.run("keys", "rotate")
-    assert keys.returncode == 1
-    assert "RESTANTE_SECRET_KEY_PREVIOUS" in keys.stderr
+    for group in ("secrets", "keys"):
+        refused = early.run(group, "rotate")
+        assert (refused.returncode, refused.stdout) == (1, "")
+        assert "RESTANTE_SECRET_KEY_PREVIOUS" in refused.stderr
+        assert NEWER_KEY not in refused.stderr
     signed_tenant.serve_with(NEWER_KEY, SECRET_KEY)
     signed_tenant.check()
 

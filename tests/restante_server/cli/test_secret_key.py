@@ -176,6 +176,7 @@ def test_wrong_key_stops_a_command_before_its_upgrade(installed: DataFolder, wor
     with closing(sqlite3.connect(installed.database_file)) as connection:
         connection.executescript(
             "ALTER TABLE restante_database_epoch DROP COLUMN is_trial;"
+            "ALTER TABLE restante_node DROP COLUMN secret_key_ids;"
             "UPDATE restante_alembic_version SET version_num = '0025'"
         )
     assert "The secret key is wrong" in installed.refuse(words, OTHER_KEY)
@@ -219,6 +220,9 @@ def test_command_in_the_wrong_shell_cannot_lock_out_a_new_database(empty: DataFo
     report = json.loads(empty.run("doctor --json", SECRET_KEY).stdout)
     assert report["ok"]
     assert "source_secrets" in [finding["subject"] for finding in report["findings"]]
+    rotation = empty.run("secrets rotate", SECRET_KEY)
+    assert rotation.returncode == 1
+    assert "Cannot decrypt restante_source_secret.secret_encrypted in row" in rotation.stdout
     empty.succeed("source rotate-secret forge", SECRET_KEY)
     assert "different key" not in empty.succeed("doctor", SECRET_KEY)
 

@@ -8,6 +8,7 @@ import pytest
 from gunicorn.config import Config
 from gunicorn.workers import ggevent
 
+from restante_server import release
 from restante_server.serving import application, worker
 
 pytestmark = pytest.mark.quick
@@ -30,7 +31,7 @@ def test_one_of_several_workers_accepts_connections_in_batches(
 
 
 def test_mcp_endpoint_is_imported_before_the_fork(monkeypatch: pytest.MonkeyPatch) -> None:
-    import_module = Mock(wraps=application.import_module)
-    monkeypatch.setattr(application, "import_module", import_module)
+    import_module = Mock(wraps=release.import_module)
+    monkeypatch.setattr(release, "import_module", import_module)
     application.GunicornApplication(Mock(), {}, local_demo=None)
     import_module.assert_any_call("blueprints.mcp.endpoint")

@@ -1,4 +1,4 @@
-"""Follow "Recover from a lost secret key" with a real server and a real endpoint."""
+"""Replace a lost or leaked secret key, with a real server and a real endpoint."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from restante.notifications.registry import count_live_nodes
 from tests.docs.pages import find_blocks
 from tests.end_to_end.acceptance.installation import open_installation
-from tests.support.serving import RestanteProcess, environment
+from tests.support.serving import SECRET_KEY, RestanteProcess, environment
 from tests.support.waiting import wait_until
 
 NEW_KEY = "another-secret-key-for-tests-that-is-long"
@@ -55,7 +55,7 @@ def test_work_continues_after_a_reset(
         assert served.command.json("audit", "verify")["ok"]
 
 
-@pytest.mark.servers_only
+@pytest.mark.one_server("mariadb")
 def test_reset_refuses_while_only_maintenance_runs(
     migrated_database_url: str, tmp_path: Path
 ) -> None:
@@ -71,3 +71,20 @@ def test_reset_refuses_while_only_maintenance_runs(
         finally:
             assert maintenance.stop() == 0
         served.command.text(*read_reset_command())
+
+
+def test_rotation_refuses_until_the_server_has_the_new_key(tmp_path: Path) -> None:
+    with open_installation(tmp_path) as site:
+        served = site.served
+        served.settings["RESTANTE_SECRET_KEY"] = NEW_KEY
+        served.settings["RESTANTE_SECRET_KEY_PREVIOUS"] = SECRET_KEY
+        assert "do not have the key" in served.command.run("secrets", "rotate").stderr
+        assert site.send_webhook(site.source["secret"]).status_code == 200
+
+        assert served.stop() == 0
+        served.restart()
+        wait_until(lambda: served.database.run(count_live_nodes), "the server's heartbeat")
+        assert served.command.json("secrets", "rotate")["reencrypted"] >= 5
+        site.deployment.renew_tokens()
+        site.deployment.publish(type="after")
+        wait_until(lambda: "after" in site.handled, "the event")
