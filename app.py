@@ -25,6 +25,7 @@ from restante_server import extensions, migrate
 from restante_server.app_root import APP_ROOT, MIGRATIONS
 from restante_server.config import Settings, load_settings
 from restante_server.demo.ports import DemoPorts
+from restante_server.error_reports import hide_locals, hide_locals_in_logs, remove_locals
 from restante_server.serving.forwarded import ForwardedMiddleware
 from restante_server.templating import StripIndentation
 
@@ -46,6 +47,14 @@ BLUEPRINTS = (
 )
 
 
+class Application(Flask):
+    def handle_exception(self, e: Exception) -> Response:
+        """Handle an error that no error handler has caught. Flask sends it to error trackers."""
+        remove_locals(e)
+        return super().handle_exception(e)
+
+
+@hide_locals
 def create_app(
     settings: Settings | None = None,
     *,
@@ -58,8 +67,9 @@ def create_app(
     ports. It is not a setting, so that no environment variable can turn it on. `with_migrate` adds
     Flask-Migrate, which `restante serve` leaves out to start sooner.
     """
+    hide_locals_in_logs()
     settings = settings or load_settings()
-    app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
+    app = Application("restante", root_path=str(APP_ROOT), static_folder=None)
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
     app.config["LOCAL_DEMO"] = local_demo is not None

@@ -46,6 +46,7 @@ from restante.operations.instance_dir import (
 )
 from restante.storage.url import check_database_url, parse_database_url
 from restante_server.environment import PREFIX, SettingsError, list_unknown_variables, read_settings
+from restante_server.error_reports import hide_locals
 
 __all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the settings.
 
@@ -87,7 +88,7 @@ class Settings(BaseSettings):
     needs_secret_key: ClassVar[bool] = True
 
     instance: Path = Field(default_factory=lambda: Path.cwd() / "instance")
-    database_url: str = ""
+    database_url: str = Field(default="", repr=False)
     database_slots: int = Field(default=10, ge=1, le=1000)
     database_job_slots: int = Field(default=8, ge=1, le=1000)
     secret_key: SecretStr = SecretStr("")
@@ -399,6 +400,7 @@ def _is_sqlite(database_url: str) -> bool:
     return parse_database_url(database_url).url.get_backend_name() == "sqlite"
 
 
+@hide_locals
 def load_settings(kind: type[Settings] = Settings, /, **overrides: Any) -> Settings:
     """Load the settings from the environment. Keyword arguments take precedence.
 

@@ -23,6 +23,7 @@ from structlog.stdlib import ExtraAdder, ProcessorFormatter
 from structlog.typing import EventDict, Processor
 
 from restante.errors import RestanteError
+from restante_server.error_reports import LoggedError, hide_locals_in_logs
 from restante_server.escaping import escape_unprintable
 
 LogFormat = Literal["text", "json"]
@@ -45,6 +46,7 @@ _time_formatter = logging.Formatter()
 
 def configure_logging(log_format: LogFormat) -> None:
     """Write this process's log to standard error, unless logging is already configured."""
+    hide_locals_in_logs()
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(make_formatter(log_format))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
@@ -76,7 +78,8 @@ def _redact(_logger: logging.Logger, _method: str, entry: EventDict) -> EventDic
         for name, value in entry["fields"].items()
     }
     _, error, _ = entry.pop("exc_info", (None, None, None))
-    entry["traceback"] = _remove_queries(_format_error_chain(error))
+    was_raised = not isinstance(error, LoggedError)
+    entry["traceback"] = _remove_queries(_format_error_chain(error)) if was_raised else ""
     return entry
 
 

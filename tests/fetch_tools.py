@@ -36,6 +36,7 @@ from tests.support.programs.mcp_clients import launch
 from tests.support.programs.mcp_conformance.install import install_conformance_suite
 from tests.support.programs.mcp_remote import install_mcp_remote
 from tests.support.programs.octokit import install_octokit
+from tests.support.programs.sentry import install_sentry_for_node
 from tests.support.programs.unavailable import Unavailable
 
 PARALLEL_DOWNLOADS = 8
@@ -69,6 +70,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "oidc-provider-mock": identity_providers.install_mock_provider,
     "webhook verifiers": verifiers.install_verifiers,
     "Octokit's webhook signer": install_octokit,
+    "Sentry for Node.js": install_sentry_for_node,
     "GitHub webhook examples": github_bodies.bodies,
     "Claude Code and Codex": launch.install_coding_agents,
     "mcp-remote": install_mcp_remote,

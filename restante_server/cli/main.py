@@ -15,6 +15,7 @@ import click
 
 from restante import __version__
 from restante_server.cli.usage import SuggestingGroup
+from restante_server.error_reports import hide_locals
 
 COMMANDS = {
     "agent": ("account_groups:agent", "Manage agents: clients that have an inbox."),
@@ -65,6 +66,10 @@ class _LazyCommands(UserDict[str, Any]):
 
 
 class _Group(SuggestingGroup):
+    @hide_locals
+    def main(self, *args: Any, **options: Any) -> Any:
+        return super().main(*args, **options)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, COMMANDS))
         for heading, names in SECTIONS.items():

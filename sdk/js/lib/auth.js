@@ -20,6 +20,8 @@ const STATUSES_BY_CODE = new Map([
   ["invalid_request", [400, 405, 413, 415]],
   ["invalid_client", [400, 401]],
 ]);
+/** fetch() would quote a token with other characters in its error. */
+const HEADER_TEXT = /^[!-~]+$/;
 const TEMPORARY_CODES = ["temporarily_unavailable", "server_error"];
 
 /** Gets tokens with a client ID and secret (RFC 6749 2.3.1 and 4.4). A null `scope` means the server's default. */
@@ -152,7 +154,7 @@ async function parseToken(body, requestedAt) {
   if (body?.error === "invalid_scope") throw new errors.InvalidScope(body.error, body.error_description);
   const value = body?.access_token;
   const isBearer = String(body?.token_type ?? "bearer").toLowerCase() === "bearer";
-  if (typeof value !== "string" || !value || !isBearer) {
+  if (typeof value !== "string" || !HEADER_TEXT.test(value) || !isBearer) {
     throw new errors.UnexpectedResponse("The token response does not contain a bearer token.");
   }
   const lifetime = Number(body.expires_in ?? 300);

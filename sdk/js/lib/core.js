@@ -3,6 +3,7 @@
 import { CallbackCredentials, SecretCredentials, TokenCache } from "./auth.js";
 import { restoreNames } from "./class_names.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
+import { hideLocals } from "./error_reports.js";
 import * as errors from "./errors.js";
 import {
   addHeaders,
@@ -294,7 +295,7 @@ export class ClientCore {
     const waitSeconds = Number((body ?? fields).wait_seconds ?? 0); // A long poll adds to the timeout.
     const search = new URLSearchParams(fields).toString(); // Arrays become comma-separated values.
     const url = this.baseUrl + path + (search && `${path.includes("?") ? "&" : "?"}${search}`);
-    const json = body === undefined ? undefined : stringifyJson(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
+    const json = body === undefined ? undefined : encodeBody(body);
     const ownTrace = typeof this.traceparent === "function" ? this.traceparent() : this.traceparent;
     const headers = omitNulls({
       accept: "application/json",
@@ -304,6 +305,15 @@ export class ClientCore {
       traceparent: [ownTrace, this.delivery?.traceparent].find(isTraceparent),
     });
     return { method, url, headers, body: json, timeoutSeconds: this.timeout + waitSeconds, stream, signal };
+  }
+}
+
+/** Return a request's body as JSON, or throw a TypeError. The body of a callback contains its secret. */
+function encodeBody(body) {
+  try {
+    return stringifyJson(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
+  } catch (error) {
+    throw error instanceof TypeError ? hideLocals(error) : error;
   }
 }
 

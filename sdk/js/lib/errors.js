@@ -1,4 +1,5 @@
 /** The error classes. types/errors.d.ts documents each of them, and http.js maps responses to them. */
+import { copyWithoutData, hideLocals } from "./error_reports.js";
 import { escapeControls } from "./escape.js";
 
 /**
@@ -12,6 +13,7 @@ export class RestanteError extends Error {
   constructor(message, options) {
     super(message, options);
     this.name = new.target.name;
+    hideLocals(this);
   }
 }
 
@@ -34,7 +36,7 @@ export class Unreachable extends RestanteError {
    * @param {{mayHaveHappened?: boolean, cause?: unknown}} [options]
    */
   constructor(message, { mayHaveHappened = true, cause } = {}) {
-    super(message, { cause });
+    super(message, { cause: copyWithoutData(cause) });
     this.mayHaveHappened = mayHaveHappened;
   }
 }

@@ -38,6 +38,7 @@ from restante_agent._internal.http import (
     Send,
 )
 from restante_agent._internal.process_state import Jitter, LoopLocal, ProcessLocal
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.auth.signing import SigningState
@@ -294,6 +295,7 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    @hide_locals
     def _run(self, exchange: Exchange[T], streams: list[httpx2.Response] | None = None) -> T:
         reply: Reply | RestanteError = None
         with closing(exchange):
@@ -393,6 +395,7 @@ class AsyncClient(AsyncApi, _HttpClient[Async, httpx2.AsyncClient]):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
+    @hide_locals
     async def _run(self, exchange: Exchange[T], streams: list[httpx2.Response] | None = None) -> T:
         reply: Reply | RestanteError = None
         with closing(exchange):

@@ -13,6 +13,7 @@ from tests.sdk.python.real_server import Account
 from tests.support.paths import ROOT
 from tests.support.programs import conda
 from tests.support.programs.npm import node
+from tests.support.programs.sentry import install_sentry_for_node
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import inherit_environment
 
@@ -42,6 +43,13 @@ def with_package(folder: Path) -> Path:
     """Link `restante-agent` into `folder/node_modules`, and return the folder."""
     (folder / "node_modules").mkdir(parents=True)
     (folder / "node_modules" / "restante-agent").symlink_to(PACKAGE)
+    return folder
+
+
+def with_package_and_sentry(folder: Path) -> Path:
+    """Link `restante-agent` and `@sentry/node` into `folder/node_modules`, and return the folder."""
+    installed = skip_if_unavailable(install_sentry_for_node) / "node_modules" / "@sentry"
+    (with_package(folder) / "node_modules" / "@sentry").symlink_to(installed)
     return folder
 
 

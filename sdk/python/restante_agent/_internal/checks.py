@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar
 
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.errors import ConfigurationError
 
 P = ParamSpec("P")
@@ -50,7 +51,7 @@ def hide_private_bases(kind: type[T]) -> type[T]:
 
     for name, method in inspect.getmembers(kind, inspect.isfunction):
         if name == "__init__":
-            setattr(kind, name, wrap(method, kind.__name__))
+            setattr(kind, name, hide_locals(wrap(method, kind.__name__)))
         elif method.__qualname__.startswith("_") and not name.startswith("_"):
             setattr(kind, name, wrap(method, f"{kind.__name__}.{name}"))
     return kind

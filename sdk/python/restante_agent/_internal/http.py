@@ -74,7 +74,7 @@ class Request:
     method: str
     path: str
     query: tuple[tuple[str, str], ...] = ()
-    body: Mapping[str, Any] | None = None
+    body: Mapping[str, Any] | None = field(default=None, repr=False)
     content: bytes | None = None
     rpc_message: bytes | None = None
     headers: Mapping[str, str] = field(default_factory=dict)
@@ -90,7 +90,7 @@ class Response:
 
     status: int
     headers: Mapping[str, str]
-    content: bytes = b""
+    content: bytes = field(default=b"", repr=False)
     sent_at: float = 0.0
     received_at: float = 0.0
 
@@ -155,8 +155,8 @@ class Send:
 
     method: str
     url: str
-    headers: Mapping[str, str]
-    content: bytes | None
+    headers: Mapping[str, str] = field(repr=False)
+    content: bytes | None = field(repr=False)
     read_seconds: float | None
     stream: bool = False
     is_long_poll: bool = False
@@ -175,7 +175,7 @@ class Authorize:
     """A step whose reply is a `Token` for `scope`, other than the `rejected` token."""
 
     scope: str | None
-    rejected: str | None
+    rejected: str | None = field(repr=False)
 
 
 Reply: TypeAlias = Response | NoResponse | Token | None

@@ -27,6 +27,8 @@ USER_AGENT = f"restante-agent/{__version__} python/{platform.python_version()}"
 # Gateways repeat the status text instead, as in "Forbidden" or "bad_request".
 _ERROR_CODE = re.compile(r"(?!bad_request)[a-z]+(_[a-z]+)+")
 _STATUSES_BY_CODE = {"invalid_request": (400, 405, 413, 415), "invalid_client": (400, 401)}
+# The HTTP client would quote a token with other characters in its error.
+_HEADER_TEXT = re.compile(r"[!-~]+")
 _TEMPORARY_CODES = ("temporarily_unavailable", "server_error", "slow_down")
 _ERRORS_BY_CODE = {"invalid_client": errors.InvalidClient, "invalid_scope": errors.InvalidScope}
 
@@ -80,7 +82,8 @@ def parse_token(response: Response) -> Token:
         raise errors.UnexpectedResponse(
             "The token endpoint returned 200 without a token."
         ) from error
-    if not isinstance(value, str) or str(body.get("token_type", "")).lower() != "bearer":
+    is_usable = isinstance(value, str) and _HEADER_TEXT.fullmatch(value)
+    if not is_usable or str(body.get("token_type", "")).lower() != "bearer":
         raise errors.UnexpectedResponse("The token endpoint did not return a bearer token.")
     key_id, secret = body.get("signing_key_id"), body.get("signing_key")
     key = SigningKey(str(key_id), str(secret)) if key_id and secret else None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any
 from urllib.parse import quote
 
 from restante_agent.callbacks.responses import Response, refuse_request
@@ -15,12 +16,13 @@ _ORIGIN = re.compile(r"^https?://[^/?]*")
 AsgiMessage = MutableMapping[str, Any]
 
 
-class Request(NamedTuple):
-    """A request that has not been verified."""
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request that has not been verified. Its headers can include the key of a gateway."""
 
     method: str
     url: str
-    headers: Mapping[str, str]
+    headers: Mapping[str, str] = field(repr=False)
     body: bytes | str
 
 

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from restante_agent._internal.http import Response, parse_json_body
 from restante_agent._internal.process_state import ProcessLock
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.errors import UnexpectedResponse, parse_error
 from restante_agent.protocol.network import find_route
@@ -22,6 +23,7 @@ _KEY_REFETCH_SECONDS = 10
 Jwks = Mapping[str, Any]
 
 
+@hide_locals
 def make_key_fetcher(
     server_url: str, *, proxy: str | None = None, ca_file: Path | str | None = None
 ) -> Callable[[], dict[str, Any]]:
@@ -37,6 +39,7 @@ def make_key_fetcher(
     url = f"{base_url}/oauth/jwks.json"
     route = find_route(base_url, proxy, ca_file)
 
+    @hide_locals
     def fetch() -> dict[str, Any]:
         with translate_errors(route), open_http(route) as http:
             raw = http.get(url, headers=route.get_headers(url), timeout=5.0)

@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from threading import Timer
 from typing import Any
@@ -18,6 +19,7 @@ from restante_agent._internal import checks
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.handler_context import HandlerContext, use_context
 from restante_agent._internal.logs import log
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.callbacks.adapters import (
     AsgiApplication,
     Request,
@@ -36,6 +38,7 @@ from restante_agent.callbacks.responses import (
 from restante_agent.callbacks.runtimes import AsyncRuntime, BlockingRuntime, Runtime
 from restante_agent.callbacks.verifier import (
     ChallengeResponse,
+    Message,
     TimestampError,
     VerificationError,
     Verifier,
@@ -100,6 +103,7 @@ class Receiver:
 
     """
 
+    @hide_locals
     @checks.hide_private_parameters
     def __init__(
         self,
@@ -144,9 +148,9 @@ class Receiver:
     async def _respond(self, runtime: Runtime, request: Request) -> Response:
         received_at = elapsed_seconds()
         if self._origin:
-            request = request._replace(url=replace_origin(request.url, self._origin))
+            request = replace(request, url=replace_origin(request.url, self._origin))
         try:
-            message = await runtime.call(self._verifier.verify, *request)
+            message = await runtime.call(self._verify, request)
         except TimestampError:
             return report_outage(_LATE)
         except VerificationError as error:
@@ -164,6 +168,9 @@ class Receiver:
             return _NOT_AN_EVENT.encode(), 501, {"Content-Type": "text/plain"}
         deadline = self._compute_deadline(request.headers, received_at)
         return await self._deliver(runtime, decode(ClaimedEvent, message.body), deadline)
+
+    def _verify(self, request: Request) -> Message | ChallengeResponse:
+        return self._verifier.verify(request.method, request.url, request.headers, request.body)
 
     async def _deliver(self, runtime: Runtime, event: ClaimedEvent, deadline: float) -> Response:
         if deadline <= elapsed_seconds():

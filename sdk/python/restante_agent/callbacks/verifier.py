@@ -25,6 +25,7 @@ from cryptography.exceptions import InvalidSignature
 from restante_agent import _json
 from restante_agent._internal.checks import check_blocking_function, hide_private_parameters
 from restante_agent._internal.process_state import ProcessLock
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.auth.signing import content_digest, signature_base
 from restante_agent.callbacks.keys import Jwks, KeyCache
 from restante_agent.errors import ConfigurationError
@@ -87,6 +88,7 @@ class Verifier:
 
     """
 
+    @hide_locals
     @hide_private_parameters
     def __init__(
         self,
@@ -108,6 +110,7 @@ class Verifier:
         self._seen: OrderedDict[bytes, float] = OrderedDict()
         self._lock = ProcessLock()
 
+    @hide_locals
     def verify(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | str
     ) -> Message | ChallengeResponse:

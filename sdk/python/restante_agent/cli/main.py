@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.cli.usage import SuggestingGroup, WakeSafeParsing, find_remedy
 from restante_agent.version import __version__
 
@@ -103,6 +104,7 @@ class _Group(WakeSafeParsing, SuggestingGroup):
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), COMMANDS[name][1]) for name in names])
 
+    @hide_locals
     def main(self, *args: Any, **options: Any) -> Any:
         # On Windows, Python would write to pipes in a legacy code page, and Click would expand
         # wildcards and environment variables inside arguments such as payloads.

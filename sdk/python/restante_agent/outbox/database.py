@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, Self
 from sqlalchemy import URL, Connection, Engine, Inspector, create_engine, event, inspect, text
 from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.errors import ConfigurationError, RestanteError, Unreachable
 from restante_agent.outbox import schema
 from restante_agent.outbox.mysql_options import build_connect_args
@@ -51,6 +52,7 @@ class Database:
 
     """
 
+    @hide_locals
     def __init__(
         self, url: str, outbox: str = schema.OUTBOX, *, busy_seconds: float = SQLITE_BUSY_SECONDS
     ) -> None:
@@ -106,6 +108,7 @@ class Database:
                 "create the tables with `restante-agent outbox init`."
             )
 
+    @hide_locals
     def fetch_location(self) -> str:
         """Return a name for the outbox that has no user or password, and ignores URL options."""
         url = self._url
@@ -183,6 +186,7 @@ class Database:
             # The cause is dropped because SQLAlchemy's message quotes the parameters.
             raise classify_error(cause, message) from None
 
+    @hide_locals
     def _open_connection(self) -> Connection:
         try:
             return self._engine.connect()

@@ -26,6 +26,7 @@ from restante_agent._internal.http import (
     is_event_stream,
 )
 from restante_agent._internal.process_state import identify_process
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.protocol.network import CA_FILE_VARIABLE, Route, find_route
@@ -41,6 +42,7 @@ POOL_SECONDS = 30.0  # A worker may have more concurrent handlers than connectio
 LIMITS = httpx2.Limits(max_connections=100, max_keepalive_connections=20, keepalive_expiry=30.0)
 LONG_POLL_LIMITS = httpx2.Limits(max_keepalive_connections=20, keepalive_expiry=30.0)
 MAX_FRAME_BYTES = 65_536
+_QUOTED_BYTES = re.compile(r""":? (bytearray\()?b['"].*""", re.DOTALL)
 # These errors occur before the first byte of the request is sent.
 _NEVER_SENT = (
     httpx2.ConnectError,
@@ -128,6 +130,7 @@ class Transport:
         status, headers = response.status_code, dict(response.headers)
         return Response(status, headers, content, sent_at, self._monotonic())
 
+    @hide_locals
     def run(self, exchange: Exchange[T], *, sleep: Callable[[float], None]) -> T:
         """Run an exchange that needs no access token, and return its result."""
         reply: Reply = None
@@ -324,8 +327,16 @@ def translate_errors(route: Route | None = None) -> Iterator[None]:
     except (httpx2.SSEError, httpx2.DecodingError) as error:
         raise UnexpectedResponse(f"The response cannot be decoded: {error}") from error
     except httpx2.TransportError as error:
+        _remove_quoted_bytes(error)
         # The cause is dropped because it refers to the request, which holds the credentials.
         raise _build_connection_error(error, route.describe_proxy() if route else "") from None
+
+
+def _remove_quoted_bytes(error: BaseException | None) -> None:
+    """Shorten the messages of a protocol error and its causes, which can quote a token response."""
+    while error is not None and "ProtocolError" in type(error).__name__:
+        error.args = (_QUOTED_BYTES.sub("", str(error)),)
+        error = error.__cause__ or error.__context__
 
 
 def _build_connection_error(error: httpx2.TransportError, proxy: str) -> Unreachable:

@@ -12,6 +12,7 @@ from functools import wraps
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from restante_agent._internal.checks import call_with_usage
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources.base import Call, quote_segment
 
@@ -53,6 +54,7 @@ class Endpoint(Protocol[P, T]):
 def endpoint(build: Callable[Concatenate[Any, P], Call[T]]) -> Endpoint[P, T]:
     """Decorate a method of a `Resource`, so that it sends the call that it builds."""
 
+    @hide_locals
     def method(self: Resource[Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         return self._send(call_with_usage(build, self, *args, **kwargs))
 
@@ -70,6 +72,7 @@ def await_endpoints(kind: type[T]) -> type[T]:
     """Make a class's endpoints coroutine functions, which frameworks and mocks check for."""
 
     def wrap(send: Callable[..., Any]) -> Callable[..., Any]:
+        @hide_locals
         async def method(*args: Any, **kwargs: Any) -> Any:
             return await send(*args, **kwargs)
 

@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import httpx2
 
 from restante_agent._internal.logs import log
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.types.outcomes import AttemptFailed, Outage
 
 TIMEOUT_SECONDS = 30
@@ -176,6 +177,7 @@ class ForgeApi:
         raise AttemptFailed("forge_error", f"{message} {hint}" if may_lack_access else message)
 
 
+@hide_locals
 def post_comment(event: Mapping[str, Any], text: str, environ: Mapping[str, str]) -> str:
     """Comment once on an event's pull request or issue, and return the comment's URL."""
     match event.get("payload"):

@@ -7,6 +7,7 @@ from dataclasses import replace
 from threading import Lock
 
 from restante_agent._internal.logs import log
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent._json import escape_controls
 from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.runner.listener.command_handler import CommandHandler
@@ -63,6 +64,7 @@ class SkipCounter:
     def __init__(self, handler: Callable[[WorkerDelivery], Action]) -> None:
         self._handler, self._lock, self.count = handler, Lock(), 0
 
+    @hide_locals
     def __call__(self, delivery: WorkerDelivery) -> Action:
         action = self._handler(delivery)
         if delivery.skipped:
