@@ -61,7 +61,7 @@ def test_failed_api_requests_report_no_credential(
     world: World, alice: Caller, tracker: Tracker
 ) -> None:
     admin = world.service("acme", "admin", ["tenant:sources:write"])
-    source = {"name": "shop", "project": "main", "recipients": ["alice"]}
+    source = {"name": "shop", "scheme": "github", "project": "main", "recipients": ["alice"]}
     fail_each_statement(alice.request_token)
     fail_each_statement(
         lambda: alice.request_token(grant_type="refresh_token", refresh_token=MARKER)
