@@ -42,7 +42,9 @@ def place_order(session: Session, item: str) -> None:
     publish(session, producer_of(session, PRODUCER_ID), [event])
 
 
-engine = create_engine(DATABASE_URL)
+# At MariaDB's default isolation level, concurrent publishers would fail. SQLite lacks this level.
+options = {} if DATABASE_URL.startswith("sqlite") else {"isolation_level": "READ COMMITTED"}
+engine = create_engine(DATABASE_URL, **options)
 Base.metadata.create_all(engine)
 
 with Session(engine) as session:

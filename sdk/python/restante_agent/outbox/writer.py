@@ -27,6 +27,7 @@ from restante_agent.types.publishing import (
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
 _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"
+_SNAPSHOT_ISOLATION = "innodb_snapshot_isolation"
 _MYSQL_DUPLICATE_KEY = 1062
 _MYSQL_NAMES = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb", "aiomysql", "asyncmy"})
 _VALID_KEY = re.compile(rf"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{{1,{MAX_KEY_LENGTH}}}")
@@ -111,10 +112,11 @@ async def _insert_once(target: Any, key: str, text: str) -> None:
     """Insert the row, or compare it with the stored one. A blocking target never suspends this."""
     # The second round is for a row that the relay has just removed, or that is newer than MySQL's
     # snapshot. Only a locking read sees the latter.
-    for lock in ("", " LOCK IN SHARE MODE" if _is_mysql(target) else ""):
+    for must_lock in (False, _is_mysql(target)):
         if await _try_insert(target, key, text):
             return
-        if (stored := await _fetch_value(target, _SELECT + lock, key)) is None:
+        query = await _build_locking_read(target) if must_lock else _SELECT
+        if (stored := await _fetch_value(target, query, key)) is None:
             continue
         if _normalize(stored) == _normalize(text):
             return
@@ -129,6 +131,14 @@ async def _insert_once(target: Any, key: str, text: str) -> None:
         f"The outbox rejects the row {key!r} as a duplicate, but shows no row with that key. Check "
         "the table's constraints and the sequence of its `id` column."
     )
+
+
+async def _build_locking_read(target: Any) -> str:
+    """Return MySQL's query for the newest row. MariaDB's snapshot isolation would refuse it."""
+    query = f"{_SELECT} LOCK IN SHARE MODE"
+    if await _fetch_value(target, "SHOW VARIABLES WHERE Variable_name = {}", _SNAPSHOT_ISOLATION):
+        return f"SET STATEMENT {_SNAPSHOT_ISOLATION} = OFF FOR {query}"
+    return query
 
 
 async def _try_insert(target: Any, key: str, text: str) -> bool:
@@ -148,13 +158,13 @@ async def _try_insert(target: Any, key: str, text: str) -> bool:
 
 
 async def _fetch_value(target: Any, query: str, key: str) -> Any:
-    """Return the only column of a query's first row, or None if it has no rows."""
+    """Return the first column of a query's first row, or None if it has no rows."""
     if "asyncpg" in _list_packages(target):
         return await target.fetchval(query.format("$1"), key)
     result = await _execute(target, query, key)
     for row in await _resolve(result.fetchall()):
         if isinstance(row, Mapping):
-            return row["publication"]
+            return next(iter(row.values()))
         return row if isinstance(row, str) else row[0]
     return None
 

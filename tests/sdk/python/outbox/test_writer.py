@@ -143,6 +143,8 @@ def test_async_psycopg(postgres_server: PostgresServer, stack: Any) -> None:
 
 def test_repeat_is_compared_with_a_row_that_is_newer_than_the_transaction(outbox: Outbox) -> None:
     with outbox.engine.begin() as connection:
+        if getattr(connection.dialect, "is_mariadb", False):  # This is the default since 11.6.2.
+            connection.exec_driver_sql("SET SESSION innodb_snapshot_isolation = ON")
         connection.exec_driver_sql("SELECT * FROM restante_outbox").all()
         outbox.add(a={"payload": {"n": 1, "m": 2}, "causation_id": "evt_1"})
 
