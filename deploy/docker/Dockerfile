@@ -40,4 +40,5 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
     CMD ["python", "-P", "-c", "from urllib.request import ProxyHandler, build_opener; build_opener(ProxyHandler({})).open('http://127.0.0.1:8000/health/ready', timeout=4)"]
 # Use the exec form, so that signals reach the server instead of a shell.
 ENTRYPOINT ["restante"]
-CMD ["serve", "--host", "0.0.0.0", "--port", "8000"]
+# This listens on all IPv4 and IPv6 addresses, or only on IPv4 if the host has no IPv6.
+CMD ["serve", "--host", "::", "--port", "8000"]

@@ -55,7 +55,7 @@ items:
                     capabilities: {drop: [ALL]}
           containers:
             - name: restante
-              args: [serve, --host, 0.0.0.0, --port, "8000"]
+              args: [serve, --host, "::", --port, "8000"]
               <<: *container
               ports: [{name: http, containerPort: 8000}]
               startupProbe:

@@ -80,19 +80,21 @@ def _is_port_in_use(host: str, port: int) -> bool:
 
 
 def normalize_host(text: str) -> str:
-    """Return the host of `--host` without the brackets of an IPv6 address, or raise SettingsError."""
+    """Return the address to listen on, without the brackets of IPv6, or raise SettingsError."""
     host = text.strip().lower()
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     if not re.fullmatch(r"[a-z0-9_.:-]{1,253}", host):
         raise _build_host_error(text)
+    if host == "::" and not socket.has_dualstack_ipv6():
+        return "0.0.0.0"  # noqa: S104 - The operator has asked for all addresses.
     return host
 
 
 def _build_host_error(host: str) -> SettingsError:
     return SettingsError(
         f"--host is {host!r}, but must be an address of this machine without a port, such as "
-        "127.0.0.1, or 0.0.0.0 for all addresses."
+        "127.0.0.1, or :: for all addresses."
     )
 
 
@@ -116,7 +118,7 @@ def load_serve_settings(host: str, port: int | None) -> tuple[Settings, int]:
 @command(
     examples=[
         "restante serve --demo",
-        "RESTANTE_PUBLIC_URL=https://inbox.example.com\nrestante serve --host 0.0.0.0",
+        "RESTANTE_PUBLIC_URL=https://inbox.example.com\nrestante serve --host ::",
     ]
 )
 @click.option(
@@ -124,8 +126,8 @@ def load_serve_settings(host: str, port: int | None) -> tuple[Settings, int]:
     default="127.0.0.1",
     show_default=True,
     metavar="HOST",
-    help="The IP address to listen on. If it is not a loopback address, also set "
-    "RESTANTE_PUBLIC_URL.",
+    help="The IP address to listen on, or :: for all IPv4 and IPv6 addresses. If it is not a "
+    "loopback address, also set RESTANTE_PUBLIC_URL.",
 )
 @click.option(
     "--port",

@@ -6,6 +6,7 @@ import gc
 import logging
 import os
 import resource
+import socket
 import sys
 from contextlib import suppress
 from functools import partial
@@ -118,12 +119,23 @@ class GunicornApplication(BaseApplication):
         return OpenConnections(get_capacity, anonymous_bytes, on_evict)
 
 
+def _prepare_address(host: str, port: int) -> str:
+    """Return gunicorn's `bind`. It would let a system setting decide whether :: includes IPv4."""
+    if host != "::":
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    with socket.socket(socket.AF_INET6) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        listener.bind((host, port))
+        return f"fd://{listener.detach()}"
+
+
 def gunicorn_options(
     settings: Settings, host: str, port: int, workers: int, banner: str
 ) -> dict[str, Any]:
     """Return gunicorn's settings. `worker_connections` limits streams and requests together."""
     return {
-        "bind": f"[{host}]:{port}" if ":" in host else f"{host}:{port}",
+        "bind": _prepare_address(host, port),
         "workers": workers,
         "worker_class": RestanteWorker,
         "worker_connections": settings.max_streams + REQUEST_CONNECTIONS,

@@ -105,6 +105,7 @@ class RestanteWorker(GeventWorker):
         with suppress(OSError):  # macOS rejects options once the client has reset the connection.
             for option in KEEPALIVE_OPTIONS:
                 client.setsockopt(*option)
+        addr = (addr[0].removeprefix("::ffff:"), *addr[1:])  # An IPv4 client of an IPv6 socket.
         connection = self.connections.add(client)
         try:
             super().handle(listener, connection, addr)

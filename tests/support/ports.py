@@ -45,3 +45,12 @@ def free_port() -> int:
             _recent.append(port)
             return port
     raise RuntimeError(f"no free port between {LOWEST} and {HIGHEST}")
+
+
+def list_loopback_addresses() -> list[str]:
+    """Return 127.0.0.1, and then ::1 if this machine has it."""
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return ["127.0.0.1"]
+    return ["127.0.0.1", "::1"]

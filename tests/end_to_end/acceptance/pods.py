@@ -92,7 +92,7 @@ class Replica(LiveServer):
         super().__init__(database_url, log=pod.folder / "restante-serve.log")
 
     def _start(self) -> Process:
-        local = {"0.0.0.0": "127.0.0.1", str(SERVER["ports"][0]["containerPort"]): str(self.port)}
+        local = {"::": "127.0.0.1", str(SERVER["ports"][0]["containerPort"]): str(self.port)}
         return self.pod.start(SERVER, [local.get(word, word) for word in SERVER["args"]])
 
     def probe(self, kind: str) -> int:

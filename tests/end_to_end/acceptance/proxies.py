@@ -14,7 +14,7 @@ import psutil
 import trustme
 
 from tests.support.paths import ROOT
-from tests.support.ports import free_port, is_free
+from tests.support.ports import free_port, is_free, list_loopback_addresses
 from tests.support.processes import Process
 from tests.support.programs import conda, debian
 from tests.support.waiting import wait_until
@@ -42,6 +42,9 @@ class ReverseProxy(ABC):
     ) -> None:
         self.folder, self.port, self.plain_port = folder, port, free_port()
         self.url = f"https://localhost:{self.port}"
+        # On a machine without IPv6, the listeners for it get other ports of 127.0.0.1.
+        loopback = list_loopback_addresses()[-1].replace("::1", "[::1]")
+        self.ipv6_address, self.plain_ipv6_address = (f"{loopback}:{free_port()}" for _ in range(2))
         folder.mkdir()
         certificate.private_key_and_cert_chain_pem.write_to_path(str(folder / "cert.pem"))
         text = (SAMPLES / self.sample).read_text()
@@ -111,6 +114,8 @@ class Nginx(ReverseProxy):
             ("/etc/ssl/restante/key.pem", certificate),
             ("listen 80;", f"listen 127.0.0.1:{self.plain_port};"),
             ("listen 443 ssl;", f"listen 127.0.0.1:{self.port} ssl;"),
+            ("[::]:80", self.plain_ipv6_address),
+            ("[::]:443", self.ipv6_address),
             ("restante.example.com", "localhost"),
         )
 
@@ -145,6 +150,8 @@ class HAProxy(ReverseProxy):
             ("hard-stop-after 60s", f"hard-stop-after {LAST_SECONDS}s"),
             ("bind :80", f"bind 127.0.0.1:{self.plain_port}"),
             ("bind :443 ssl", f"bind 127.0.0.1:{self.port} ssl"),
+            ("[::]:80", self.plain_ipv6_address),
+            ("[::]:443", self.ipv6_address),
             ("/etc/ssl/restante/cert.pem", str(self.folder / "cert.pem")),
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hmac
 import http.client
 import json
+import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
@@ -144,6 +145,17 @@ def test_proxy_preserves_path_and_overwrites_forwarded_headers(
     assert fields["x-forwarded-host"] == f"localhost:{proxy.port}"
     for inside in ("/metrics", "/health/ready"):
         assert get(proxy.url, inside, tls)[0] == 404
+
+
+@pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
+def test_proxy_listens_on_ipv6(
+    start_proxy: Callable[..., ReverseProxy], echo: str, tls: ssl.SSLContext
+) -> None:
+    """Caddy and Traefik do so by default."""
+    address = urlsplit(f"//{start_proxy(echo).ipv6_address}")
+    connection = socket.create_connection((address.hostname, address.port or 0))
+    with tls.wrap_socket(connection, server_hostname="localhost") as secured:
+        assert secured.version()
 
 
 def test_proxy_never_repeats_a_post_that_was_sent(
