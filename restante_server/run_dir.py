@@ -13,6 +13,7 @@ import stat
 import tempfile
 from pathlib import Path
 
+from restante.operations.owners import describe_owner
 from restante.storage.url import parse_database_url
 from restante_server.environment import SettingsError
 
@@ -39,13 +40,14 @@ def run_folder(database_url: str) -> Path:
         status = folder.lstat()
     except OSError as error:
         raise SettingsError(
-            f"Cannot create the runtime folder {folder}: {error.strerror}. Set XDG_RUNTIME_DIR to "
-            "a private folder that this user can write to."
+            f"Cannot create the runtime folder {folder}: {error.strerror}.{describe_owner(folder)} "
+            "Set XDG_RUNTIME_DIR to a private folder that this user can write to."
         ) from None
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise SettingsError(
             f"The runtime folder {folder} must be owned by this user and closed to all others "
             "(mode 700). Delete the folder, or set XDG_RUNTIME_DIR to a private folder."
+            f"{describe_owner(folder)}"
         )
     return folder
 

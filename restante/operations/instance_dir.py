@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 from restante.errors import RestanteError
+from restante.operations.owners import describe_owner
 
 SECRET_FILE = "secret.key"
 ORPHAN_WAIT_SECONDS = 10
@@ -36,8 +37,13 @@ def describe_unusable_folder(folder: Path, error: OSError) -> str:
     """Return the message for an instance folder that cannot be read or written."""
     return (
         f"RESTANTE_INSTANCE is {folder}, but must be a folder that user {os.geteuid()} can read and "
-        f"write ({error.strerror})."
+        f"write ({error.strerror}).{describe_owner(_find_obstacle(folder, error))}"
     )
+
+
+def _find_obstacle(folder: Path, error: OSError) -> Path:
+    """Return the file that caused an error if it is in a usable folder, or else the folder."""
+    return Path(error.filename or folder) if os.access(folder, os.R_OK | os.W_OK) else folder
 
 
 def make_database_file(file: Path) -> None:
@@ -49,7 +55,9 @@ def make_database_file(file: Path) -> None:
         make_folder(file.parent)
         os.close(os.open(file, os.O_RDONLY | os.O_CREAT, 0o600))
     except OSError as error:
-        raise InstanceError(f"Cannot open {file}: {error.strerror}.") from None
+        raise InstanceError(
+            f"Cannot open {file}: {error.strerror}.{describe_owner(file)}"
+        ) from None
 
 
 def load_or_create_secret(folder: Path) -> str:

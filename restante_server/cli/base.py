@@ -23,6 +23,7 @@ from sqlalchemy.exc import DBAPIError
 from restante.accounts.grants import MAX_REASON_LENGTH
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.errors import RestanteError, ValidationFailed
+from restante.operations.owners import describe_owner
 from restante_server.cli.output import JSON_KEY
 from restante_server.cli.transactions import select_tenant
 from restante_server.cli.usage import SuggestingGroup
@@ -77,7 +78,8 @@ class Command(click.Command):
         except OSError as error:
             if error.filename is None:
                 raise
-            message = f"Cannot use {error.filename}: {error.strerror}."
+            advice = describe_owner(error.filename) if isinstance(error, PermissionError) else ""
+            message = f"Cannot use {error.filename}: {error.strerror}.{advice}"
         except DBAPIError as error:
             remedy = "Run `restante doctor` to check the database."
             message = f"The database returned an error: {error.orig}. {remedy}"

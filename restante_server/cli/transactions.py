@@ -19,6 +19,7 @@ from restante.accounts.tenants import get_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.models.members import Role
 from restante.operations import epochs
+from restante.operations.owners import check_owner
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
 from restante.storage.engine import make_engine
@@ -114,6 +115,8 @@ def require_database(settings: Settings) -> None:
 def open_engine(settings: Settings) -> AbstractContextManager[Engine]:
     """Open an engine on the configured database, which must exist."""
     require_database(settings)
+    if settings.embedded:
+        check_owner(settings.database_file)
     return open_engine_on(settings.database_url)
 
 

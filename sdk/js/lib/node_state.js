@@ -7,10 +7,10 @@
  * name, which lets it find the leases that it held before.
  */
 import { createHash, randomBytes } from "node:crypto";
-import { appendFileSync, closeSync, fstatSync, openSync, readSync, statSync } from "node:fs";
+import { appendFileSync, closeSync, existsSync, fstatSync, openSync, readSync, statSync } from "node:fs";
 import { mkdir, open, readdir, readFile, rename, rmdir, stat, unlink, writeFile } from "node:fs/promises";
 import { homedir } from "node:os";
-import { join } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { parseObject } from "./encoding.js";
@@ -64,6 +64,23 @@ export function stateDirectory({ origin, agentId, stateDir }) {
   return join(base, `${server}-${agentId}`);
 }
 
+/** Return sentences that name the owner and a remedy, if another user's file has caused an error, or else "". */
+function describeOwner({ code, path }) {
+  if (code !== "EACCES" || !path || !process.geteuid) return "";
+  let target = resolve(path);
+  while (!existsSync(target)) target = dirname(target);
+  const { uid } = statSync(target);
+  if (uid === process.geteuid()) return "";
+  const owner = uid === 0 ? "root" : `the user ${uid}`;
+  // Only a path in a folder of this user is safe to take over. Any other can belong to the system.
+  for (let child = target; child !== dirname(child); child = dirname(child)) {
+    if (statSync(dirname(child)).uid !== process.geteuid()) continue;
+    const quoted = `'${child.replaceAll("'", "'\\''")}'`;
+    return ` ${child} belongs to ${owner}. Run \`sudo chown -R ${process.geteuid()} ${quoted}\`.`;
+  }
+  return ` ${target} belongs to ${owner}.`;
+}
+
 export class FileState {
   #directory;
   #limit;
@@ -92,8 +109,8 @@ export class FileState {
       await state.#openRecord();
     } catch (error) {
       throw new ConfigurationError(
-        `Cannot use the state directory ${directory} (${error.message}). ` +
-          "Set RESTANTE_STATE_DIR or the stateDir option to a writable directory.",
+        `Cannot use the state directory ${directory} (${error.message}).${describeOwner(error)} ` +
+          "To use another directory, set RESTANTE_STATE_DIR or the stateDir option.",
         { cause: error },
       );
     }

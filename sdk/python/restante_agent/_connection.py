@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from restante_agent._internal.owners import describe_owner
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.store import SavedLogin, choose_login, find_login, list_logins
 from restante_agent.client import AsyncClient, Client
@@ -96,7 +97,10 @@ class ConnectionSettings:
                 self.secret_file.read_text("utf-8-sig").strip() if self.secret_file else self.secret
             )
         except (OSError, UnicodeDecodeError) as error:
-            raise ConfigurationError(f"The --client-secret-file cannot be read: {error}") from error
+            advice = describe_owner(self.secret_file) if isinstance(error, PermissionError) else ""
+            raise ConfigurationError(
+                f"The --client-secret-file cannot be read: {error}.{advice}"
+            ) from error
         client_id = self.client_id
         if not client_id.startswith(("agt_", "svc_")):
             logins = list_logins(validate_base_url(url), client_id, base=self.state_dir)

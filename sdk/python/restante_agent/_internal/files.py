@@ -6,6 +6,7 @@ Modes and owners are checked only on POSIX. Elsewhere, the user's profile direct
 from __future__ import annotations
 
 import os
+import shlex
 import stat
 import tempfile
 import time
@@ -17,6 +18,7 @@ from typing import Any, TypeVar
 
 import filelock
 
+from restante_agent._internal.owners import belongs_to_another_user, describe_owner, find_user_name
 from restante_agent.errors import ConfigurationError
 
 T = TypeVar("T")
@@ -32,12 +34,12 @@ _SHARING_RETRIES = 0 if _POSIX else 100
 def make_private_directory(path: Path) -> None:
     """Create a directory with mode 0700. Raise ConfigurationError if other users can write to it."""
     path.mkdir(parents=True, exist_ok=True, mode=0o700)
-    info = path.stat()
-    if _POSIX and (_belongs_to_another_user(info) or info.st_mode & 0o022):
+    if belongs_to_another_user(info := path.stat()):
+        raise ConfigurationError(f"The state directory cannot be used.{describe_owner(path)}")
+    if _POSIX and info.st_mode & 0o022:
         raise ConfigurationError(
-            f"The login cannot be saved in {path} because other users can write to it. Make sure "
-            f"that you own the directory and run `chmod 700 {path}`, or choose another directory "
-            "with --state-dir."
+            f"The state directory {path} cannot be used, because other users can write to it. Run "
+            f"`chmod 700 {shlex.quote(str(path))}`, or choose another directory with --state-dir."
         )
 
 
@@ -50,12 +52,19 @@ def read_private(path: Path) -> bytes | None:
         descriptor = _retry_while_open(partial(os.open, path, flags))
     except FileNotFoundError:
         return None
+    except PermissionError as error:
+        raise ConfigurationError(
+            f"{path} cannot be read ({error.strerror}).{describe_owner(path)}"
+        ) from error
     with os.fdopen(descriptor, "rb") as file:
         info = os.fstat(descriptor)
         if not stat.S_ISREG(info.st_mode):
             raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
-        if _belongs_to_another_user(info):
-            raise ConfigurationError(f"{path} belongs to another user. Delete it and log in again.")
+        if belongs_to_another_user(info):
+            raise ConfigurationError(
+                f"{path} belongs to {find_user_name(info.st_uid)}. Run the command as that user, or"
+                " delete the file and log in again."
+            )
         if _POSIX and info.st_mode & 0o077:
             raise ConfigurationError(
                 f"{path} is accessible to other users. Run `chmod 600 {path}`. If someone may have "
@@ -95,10 +104,6 @@ def sync_directory(path: Path) -> None:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
-
-
-def _belongs_to_another_user(info: os.stat_result) -> bool:
-    return hasattr(os, "geteuid") and info.st_uid != os.geteuid()
 
 
 def _retry_while_open(operation: Callable[[], T]) -> T:

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import platformdirs
 
-from restante_agent._internal.files import FileLock
+from restante_agent._internal.files import FileLock, make_private_directory
 from restante_agent._internal.logs import log
+from restante_agent._internal.owners import check_files, describe_owner
 from restante_agent.errors import ConfigurationError
 
 MAX_CONSUMERS = 256
@@ -55,6 +56,7 @@ def find_worker_directory(base_url: str, agent_id: str, base: Path | None) -> Pa
         directory = state_directory(base_url, agent_id, base)
         with check_state_directory(directory):
             directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            check_files(directory)
             tempfile.TemporaryFile(dir=directory).close()
     except ConfigurationError as error:
         if _find_named_root(base):
@@ -97,10 +99,24 @@ def check_state_directory(directory: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        advice = describe_owner(error.filename) if isinstance(error, PermissionError) else ""
         raise ConfigurationError(
-            f"The state directory {directory} cannot be used ({error.strerror}). Set"
-            " RESTANTE_STATE_DIR to a writable directory."
+            f"The state directory {directory} cannot be used ({error.strerror}).{advice} To use"
+            " another directory, set RESTANTE_STATE_DIR."
         ) from error
+
+
+def check_login_directory(base_url: str, agent_id: str | None, base: Path | None) -> None:
+    """Raise ConfigurationError if a login could not be saved. Without `agent_id`, check every agent."""
+    pattern = state_directory(base_url, agent_id or "*", base)
+    with check_state_directory(root := pattern.parent):
+        directories = list(root.glob(pattern.name))
+        for directory in directories:
+            make_private_directory(directory)
+            check_files(directory)
+        if not (agent_id and directories):
+            root.mkdir(parents=True, exist_ok=True, mode=0o700)
+            tempfile.TemporaryFile(dir=root).close()
 
 
 def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock]:

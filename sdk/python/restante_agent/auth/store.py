@@ -24,6 +24,7 @@ from restante_agent._internal.files import (
     sync_directory,
     write_private,
 )
+from restante_agent._internal.owners import describe_owner
 from restante_agent._internal.state_directory import (
     check_state_directory,
     state_directory,
@@ -235,8 +236,9 @@ class SavedLogin:
             yield
         except OSError as error:
             raise ConfigurationError(
-                f"The login cannot be stored in {self.path.parent} ({error.strerror}). Fix the"
-                " directory, or choose another with --state-dir or RESTANTE_STATE_DIR."
+                f"The login cannot be stored in {self.path.parent} ({error.strerror})."
+                f"{describe_owner(error.filename)} To use another directory, pass --state-dir or set"
+                " RESTANTE_STATE_DIR."
             ) from error
 
 

@@ -17,6 +17,7 @@ import click
 from restante_agent._internal import clock
 from restante_agent._internal.http import Exchange
 from restante_agent._internal.logs import print_text
+from restante_agent._internal.state_directory import check_login_directory
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
@@ -57,6 +58,7 @@ def login(connection: Connection, scopes: tuple[str, ...], *, no_keychain: bool)
     client_id, name = _parse_agent(connection.client_id or ANY_AGENT)
     url = validate_base_url(connection.require_url())
     ca_file = connection.ca_file and str(Path(os.path.expanduser(connection.ca_file)).absolute())  # noqa: PTH111 - Path.expanduser raises for an unknown user
+    check_login_directory(url, None if client_id == ANY_AGENT else client_id, connection.state_dir)
 
     def show_codes(codes: DeviceCodes) -> None:
         lines = [

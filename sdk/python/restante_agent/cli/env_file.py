@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from restante_agent._internal.owners import describe_owner
 from restante_agent.cli.options import FILE_PATH
 
 _ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)\s*=([^\0]*)", re.ASCII)
@@ -28,7 +29,8 @@ def read_env_file(path: Path) -> dict[str, str]:
     try:
         mode, text = path.stat().st_mode, path.read_text("utf-8-sig", "surrogateescape")
     except OSError as error:
-        raise click.BadParameter(f"{path} cannot be read ({error.strerror}).") from error
+        advice = describe_owner(path) if isinstance(error, PermissionError) else ""
+        raise click.BadParameter(f"{path} cannot be read ({error.strerror}).{advice}") from error
     if os.name == "posix" and mode & 0o077:
         raise click.BadParameter(
             f"{path} is accessible to other users. Run `chmod 600 {shlex.quote(str(path))}`."

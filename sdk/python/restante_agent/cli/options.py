@@ -19,10 +19,11 @@ from restante_agent import _json
 from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.checks import OptionError
 from restante_agent._internal.logs import print_text
+from restante_agent._internal.owners import describe_owner
 from restante_agent._json import parse_result
 from restante_agent.cli.output import exit_with_error, print_fields, print_json, print_table
 from restante_agent.client import Client
-from restante_agent.errors import RestanteError
+from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.types.decoding import ApiObject
 
 Decorator = Callable[[Callable[..., None]], Callable[..., None]]
@@ -31,7 +32,8 @@ _STRING_HINT = "A string needs quotes, as in '\"text\"'."
 _OBJECT_HINT = """Pass an object such as '{"text": "Hello"}'."""
 _JSON_START = re.compile(r"""[\s\ufeff'"‘“]*([{\[]|$)|\s*"[^"]*"\s*:""")  # noqa: RUF001 - pasted quotes
 """Matches an object or array, even inside stray quotes, a field without braces, and empty text."""
-FILE_PATH = click.Path(path_type=Path, dir_okay=False)
+FILE_PATH = click.Path(path_type=Path, dir_okay=False, readable=False)
+"""A file whose reader reports errors. Click's message would not name the owner."""
 option_with_default = functools.partial(click.option, show_default=True)
 env_option = functools.partial(click.option, show_envvar=True)
 json_option = click.option(
@@ -133,7 +135,7 @@ def pass_connection_without_json(command: Callable[..., None]) -> Callable[..., 
     @env_option(
         "--state-dir",
         envvar="RESTANTE_STATE_DIR",
-        type=click.Path(path_type=Path, file_okay=False),
+        type=click.Path(path_type=Path, file_okay=False, readable=False),
         help="Directory for saved logins and the journal of completed events. Default: the user's"
         " state directory.",
     )
@@ -158,6 +160,13 @@ def pass_connection_without_json(command: Callable[..., None]) -> Callable[..., 
             raise click.UsageError(str(error)) from error
         except RestanteError as error:
             exit_with_error(error, as_json=connection.as_json, hint=connection.suggest_fix(error))
+        except PermissionError as error:
+            if error.filename is None:
+                raise
+            message = (
+                f"Cannot use {error.filename} ({error.strerror}).{describe_owner(error.filename)}"
+            )
+            exit_with_error(ConfigurationError(message), as_json=connection.as_json)
 
     return wrapper
 

@@ -17,6 +17,8 @@ from typing import Any
 import filelock
 
 from restante_agent import _json
+from restante_agent._internal.owners import check_files
+from restante_agent._internal.state_directory import check_state_directory
 from restante_agent.errors import ConfigurationError
 
 LARGE_BYTES = 8 * 1024
@@ -82,7 +84,9 @@ class Journal:
         self._recent: FileIO | None = None
         try:
             if path is not None:
-                path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                with check_state_directory(path.parent):
+                    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                    check_files(path.parent)  # SQLite would fail only at the first write.
             self._db = sqlite3.connect(
                 path or ":memory:", timeout=15.0, isolation_level=None, check_same_thread=False
             )

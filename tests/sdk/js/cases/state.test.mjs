@@ -1,7 +1,9 @@
 /** The state stores for memory and files: finished events, positions and consumer names. */
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { appendFile, mkdtemp, readFile, rm, stat, writeFile } from "node:fs/promises";
+import fs from "node:fs";
+import { appendFile, mkdir, mkdtemp, readFile, rm, stat, writeFile } from "node:fs/promises";
+import { syncBuiltinESMExports } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -151,6 +153,23 @@ test("an unusable state directory throws ConfigurationError with its path", asyn
     FileState.open(newLocation({ stateDir: file })),
     (error) => error instanceof ConfigurationError && error.message.includes(file),
   );
+});
+
+test("the error for a state directory that root has created names the owner and a remedy", async (t) => {
+  const location = newLocation();
+  const userId = 4242;
+  await mkdir(stateDirectory(location), { recursive: true });
+  const { statSync } = fs;
+  const denied = Object.assign(new Error("permission denied"), { code: "EACCES", path: stateDirectory(location) });
+  t.mock.method(process, "geteuid", () => userId);
+  t.mock.method(fs.promises, "mkdir", () => Promise.reject(denied));
+  t.mock.method(fs, "statSync", (path) => ({ ...statSync(path), uid: path.startsWith(location.stateDir) ? 0 : userId }));
+  syncBuiltinESMExports();
+  const error = await FileState.open(location).catch((thrown) => thrown);
+  t.mock.restoreAll();
+  syncBuiltinESMExports();
+  const advice = `${location.stateDir} belongs to root. Run \`sudo chown -R ${userId} '${location.stateDir}'\`.`;
+  assert.ok(error.message.includes(advice), error.message);
 });
 
 test("a saved result keeps a large integer through compaction and a restart", async () => {

@@ -21,6 +21,7 @@ import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
 from restante_agent._internal.files import write_private
+from restante_agent._internal.owners import describe_owner
 from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import CA_VARIABLES, NO_PROXY_VARIABLES, PROXY_VARIABLES
@@ -111,8 +112,9 @@ class SettingsEdit:
             self.path.resolve().parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             write_private(self.path.resolve(), text.encode(), keep_access=True)
         except OSError as error:
+            advice = describe_owner(error.filename) or " Check its folder's permissions."
             raise ConfigurationError(
-                f"Cannot write {self.path} ({error.strerror}). Check its folder's permissions."
+                f"Cannot write {self.path} ({error.strerror}).{advice}"
             ) from error
 
 

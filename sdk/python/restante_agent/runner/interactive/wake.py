@@ -19,6 +19,7 @@ import psutil
 from restante_agent._connection import ConnectionSettings
 from restante_agent._internal import clock
 from restante_agent._internal.logs import print_text
+from restante_agent._internal.owners import describe_owner
 from restante_agent._internal.state_directory import state_directory
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -180,7 +181,7 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, ConfigurationError):
         return str(error)
     if isinstance(error, OSError) and error.filename:
-        return f"Cannot use {error.filename} ({error.strerror})."
+        return f"Cannot use {error.filename} ({error.strerror}).{describe_owner(error.filename)}"
     if isinstance(error, InsufficientScope | InvalidScope):
         return (
             "The agent cannot read the inbox. Check the project name in --project or"
