@@ -16,6 +16,7 @@
   track(layout);
   const isPoll = (event) => event.detail.requestConfig.elt.id === "poll";
   let isStopped = false;
+  let updatedAt = new Date();
 
   const hasEdits = (root) =>
     all(root, "input, textarea").some((field) =>
@@ -79,11 +80,17 @@
     return `${heading || "The server cannot be reached"}.`;
   };
 
+  const showFailure = (text) => {
+    const element = document.getElementById("poll-failure");
+    if (element.textContent !== text) element.textContent = text;
+  };
+
+  /* The banners are in a live region, so their text must change only when the status does. */
   const showStatus = (status) => {
+    if (status === "live") updatedAt = new Date();
     for (const element of all(document, "[data-poll-status]")) element.hidden = element.dataset.pollStatus !== status;
-    if (status !== "live") return;
-    for (const time of all(document, "[data-poll-status] time")) {
-      time.dateTime = new Date().toISOString();
+    for (const time of all(document, `[data-poll-status=${status}] time`)) {
+      time.dateTime = updatedAt.toISOString();
       time.dataset.format = "seconds";
     }
     document.dispatchEvent(new Event("restante:render-times"));
@@ -112,7 +119,7 @@
     if (!isPoll(event)) return;
     const { status } = event.detail.xhr;
     isStopped = status === 403; // Each denied request is written to the audit log.
-    if (status !== 200) document.getElementById("poll-failure").textContent = describeFailure(event.detail.xhr);
+    if (status !== 200) showFailure(describeFailure(event.detail.xhr));
     showStatus(status === 200 ? update(event.detail.xhr) : (FAILURES[status] ?? "offline"));
   });
   document.addEventListener("DOMContentLoaded", () => showStatus("live"));

@@ -55,7 +55,10 @@
       const text = formatTime(instant, time.dataset.format, utc);
       if (time.textContent !== text) time.textContent = text;
     }
-    for (const element of document.querySelectorAll("[data-zone]")) element.textContent = utc ? "UTC" : "local";
+    const zone = utc ? "UTC" : "local";
+    for (const element of document.querySelectorAll("[data-zone]")) {
+      if (element.textContent !== zone) element.textContent = zone;
+    }
     for (const button of document.querySelectorAll(".times button")) {
       button.setAttribute("aria-pressed", String((button.value === "local") === !utc));
     }

@@ -13,6 +13,7 @@ from restante.auth import rate_limits
 from restante.models import metadata
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.html_checks import check_live_regions
 from tests.blueprints.support.callbacks import call_out_to
 from tests.restante.member_notifications.receiver import URL, NotificationReceiver
 from tests.support.world import World
@@ -43,6 +44,7 @@ def test_member_tests_and_turns_off_notifications(
 ) -> None:
     member.submit(TEST)
     assert "The last message was delivered" in member.page.text
+    check_live_regions(member.page)
     assert receiver.titles == ["Test notification"]
     member.submit(f"{SAVE}/delete")
     assert "Set up notifications" in member.page.text

@@ -6,6 +6,7 @@ import pytest
 
 from restante.notifications.presence import write_presence
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.html_checks import check_live_regions
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
@@ -52,6 +53,8 @@ def test_status_is_polled_until_an_mcp_client_connects(
     admin.get(path)
     status = admin.page.one("div", id="connection")
     assert status.one("h2").text.startswith("Last seen")
+    check_live_regions(admin.page)
+    assert admin.page.one("p", id="connection-state").text == "The server has accepted the agent."
     assert admin.page.one("div", id="poll").attributes["hx-trigger"] == "every 5s"
 
 

@@ -16,6 +16,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
+from tests.blueprints.console.support.html_checks import check_live_regions
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.a2a import A2AClient, answer, turn_on_a2a
 from tests.blueprints.support.administration import change, run_bulk_jobs, step
@@ -71,6 +72,7 @@ def test_each_decision_reaches_the_receipt_and_the_report(
         assert receipt["answered_by"]["email"] == "ops@example.com"
         assert receipt["answered_by"]["id"].startswith("opr_")
         assert "answered this question" in person.get(f"/questions/{event_id}").text
+        check_live_regions(person.page)
     assert "Answered by" in person.get(f"/events/{event_id}").text
     assert len(list_ids(person, "/questions/answered")) == len(cases)
 

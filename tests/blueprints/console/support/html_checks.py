@@ -13,6 +13,7 @@ from tests.blueprints.console.support.html import Element
 from tests.support.paths import ROOT
 
 STATIC = ROOT / "static"
+LIVE_ROLES = ("alert", "log", "status")
 MAX_STYLE_BYTES = 12 * 1024
 """The limit for a page's style sheets, compressed as the server sends them."""
 
@@ -44,6 +45,15 @@ def check_markup(page: Element) -> None:
     for script in page.all("script"):
         assert re.fullmatch(r"/static/(js|vendor)/[a-z0-9.-]+\.js", script.attributes["src"])
         assert script.text == ""
+    check_live_regions(page)
+
+
+def check_live_regions(page: Element) -> None:
+    """Assert that no live region has a relative time, which a screen reader would keep repeating."""
+    for region in page:
+        if "aria-live" in region.attributes or region.attributes.get("role") in LIVE_ROLES:
+            assert " ago" not in region.text, region.text
+            assert not [time for time in region.all("time") if "data-remaining" in time.attributes]
 
 
 def check_style_size(page: Element) -> None:
