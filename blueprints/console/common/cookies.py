@@ -11,6 +11,7 @@ import hmac
 import secrets
 from datetime import timedelta
 from typing import Any
+from urllib.parse import urlsplit
 
 from flask import Flask, Request, request
 from flask.sessions import SecureCookieSession, SecureCookieSessionInterface, SessionMixin
@@ -72,8 +73,14 @@ def is_https() -> bool:
 
 
 def cookie_name(name: str) -> str:
-    """Return the name under which the browser stores a cookie."""
-    return f"__Host-{name}" if is_https() else name
+    """Return the name under which the browser stores a cookie.
+
+    It ends with the public URL's port, if there is one, because a browser shares cookies between
+    the ports of a host (RFC 6265, section 8.5).
+    """
+    port = urlsplit(app_state().settings.public_url).port
+    prefix, suffix = "__Host-" if is_https() else "", "" if port is None else f"-{port}"
+    return f"{prefix}{name}{suffix}"
 
 
 class FlashSessionInterface(SecureCookieSessionInterface):

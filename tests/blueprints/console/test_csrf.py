@@ -55,10 +55,10 @@ def test_csrf_token_is_bound_to_one_session(world: World) -> None:
 def test_form_still_works_after_its_member_signs_in_again(world: World, idle_seconds: int) -> None:
     member = make_member(world)
     browser = signed_in(world, member)
-    form, old_cookie = {"csrf": browser.token()}, browser.cookie("restante-session")
+    form, old_cookie = {"csrf": browser.token()}, browser.cookie("restante-session-8000")
     world.pass_time(idle_seconds)
     browser.signs_in(member)
-    assert browser.cookie("restante-session") != old_cookie
+    assert browser.cookie("restante-session-8000") != old_cookie
     assert browser.post("/sign-out", form).status_code == 303
 
 
@@ -74,7 +74,7 @@ def test_form_is_refused_after_another_member_signs_in(world: World) -> None:
 def test_planted_cookie_does_not_choose_the_csrf_token(world: World) -> None:
     member, browser = make_member(world), Browser(world)
     planted = f"rsts_unknown.chosen.{member.public_id}"
-    browser.client.set_cookie("restante-session", planted, domain="127.0.0.1")
+    browser.client.set_cookie("restante-session-8000", planted, domain="127.0.0.1")
     browser.signs_in(member)
     assert browser.post("/sign-out", {"csrf": csrf_token(planted)}).status_code == 403
 
@@ -193,8 +193,8 @@ def test_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> None:
     browser, who = Browser(world), make_member(world)
     response = browser.get("/sign-in", query_string={"next": wanted})
     assert response.status_code == 200
-    assert browser.cookie("restante-next") is None
-    browser.client.set_cookie("restante-next", wanted, domain="127.0.0.1")
+    assert browser.cookie("restante-next-8000") is None
+    browser.client.set_cookie("restante-next-8000", wanted, domain="127.0.0.1")
     assert browser.signs_in(who).headers["Location"] == "/overview"
 
 
@@ -205,7 +205,7 @@ def test_sign_in_follows_a_local_next_url(world: World, wanted: str) -> None:
     begun = browser.signs_in(make_member(world))
     assert begun.headers["Location"] == wanted
     assert urlsplit(begun.headers["Location"]).netloc == ""
-    assert browser.cookie("restante-next") is None
+    assert browser.cookie("restante-next-8000") is None
 
 
 def test_redirects_never_leave_the_console(world: World) -> None:

@@ -11,6 +11,7 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
+from tests.support.cookies import get_cookie_name
 from tests.support.factories import enroll_tenant
 from tests.support.serving import LiveServer, Serve
 
@@ -85,7 +86,7 @@ def test_sign_in_and_device_page_work_on_a_real_server(served: LiveServer) -> No
     session = next(
         header.partition(";")[0]
         for header in begun.headers.get_all("Set-Cookie", [])
-        if header.startswith("restante-session=")
+        if header.startswith(f"{get_cookie_name(served.url)}=")
     )
     device, _ = send_request(served, "GET", "/device", cookie=session)
     assert device.status == 200

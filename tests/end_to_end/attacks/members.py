@@ -15,6 +15,7 @@ from restante.models import members
 from restante.models.members import LoginMethod, Role
 from tests.end_to_end.attacks.http_client import FORM, AttackClient, AttackResponse
 from tests.end_to_end.attacks.target_server import TargetTenant
+from tests.support.cookies import get_cookie_name
 
 _CSRF = re.compile(r'name="csrf" value="([^"]+)"')
 
@@ -51,7 +52,7 @@ class MemberSession:
 
     @property
     def _cookie(self) -> str:
-        return f"restante-session={self.session}"
+        return f"{get_cookie_name(self.origin)}={self.session}"
 
 
 def new_member(tenant: TargetTenant, role: Role = Role.TENANT_ADMIN) -> MemberSession:

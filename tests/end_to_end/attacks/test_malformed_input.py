@@ -10,6 +10,7 @@ import pytest
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from tests.end_to_end.attacks.http_client import FORM, new_address
 from tests.end_to_end.attacks.target_server import Attacker
+from tests.support.cookies import get_cookie_name
 
 pytestmark = pytest.mark.usefixtures("backend")
 
@@ -102,10 +103,12 @@ def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str)
 @pytest.mark.usefixtures("real_server")
 def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> None:
     host = alice.target_server.issuer.removeprefix("http://")
+    names = (get_cookie_name(f"http://{host}", kind) for kind in ("session", "visitor"))
+    cookies = "; ".join(f"{name}=x" for name in names)
     head = (
         f"POST {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: {FORM}\r\n"
         f"Origin: http://{host}\r\nAuthorization: Bearer {alice.token}\r\n"
-        "Cookie: restante-session=x; restante-visitor=x\r\nTransfer-Encoding: chunked\r\n\r\n"
+        f"Cookie: {cookies}\r\nTransfer-Encoding: chunked\r\n\r\n"
     )
     for chunks in ("ZZ\r\na=b\r\n0\r\n\r\n", "3\r\na=bXX\r\n0\r\n\r\n"):
         status, got = alice.client.raw(head.encode() + chunks.encode())

@@ -18,6 +18,7 @@ from tests.end_to_end.attacks.target_server import (
     TargetTenant,
     wait_until_rejected,
 )
+from tests.support.cookies import get_cookie_name
 from tests.support.http_client import bearer
 from tests.support.waiting import wait_until
 from tests.support.world import unknown_id
@@ -210,7 +211,7 @@ def test_agent_cannot_impersonate_a_member(acme: TargetTenant, alice: Attacker) 
         update(Member).where(Member.member_id == tenant_admin.id).values(status="active")
     )
     session = target_server.run(lambda s: begin_session(s, tenant_admin, method=LoginMethod.LINK))
-    cookie = {"Cookie": f"restante-session={session}"}
+    cookie = {"Cookie": f"{get_cookie_name(target_server.issuer)}={session}"}
     page = mimic.client.send("GET", "/account", cookie)
     assert page.status_code == 200
     for token in (mimic.token, session):

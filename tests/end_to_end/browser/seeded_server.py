@@ -33,13 +33,13 @@ from tests.blueprints.console.support.publishing import deliver, make_schedule, 
 from tests.blueprints.console.support.questions import ask, ask_about_call
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.end_to_end.browser.seeded_conversation import add_conversation
+from tests.support.cookies import get_cookie_name
 from tests.support.ports import free_port
 from tests.support.sample_history import write_sample_history
 from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.world import ALL_VERBS, Caller, World, open_world, verbs
 
 TENANT = "Alder Freight"
-COOKIE = "restante-session"
 FIREFOX = "Mozilla/5.0 (X11; Linux x86_64; rv:143.0) Gecko/20100101 Firefox/143.0"
 PROJECTS = ("customs", "billing", "dispatch", "support", "research")
 SERVICE_SCOPES = ["tenant:events:publish", "tenant:quarantine:read", "tenant:quarantine:write"]
@@ -88,7 +88,7 @@ class SeededServer:
             lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent=FIREFOX, audit=by)
         )
         context = browser.new_context(base_url=self.url, **how)
-        context.add_cookies([{"name": COOKIE, "value": token, "url": self.url}])
+        context.add_cookies([{"name": get_cookie_name(self.url), "value": token, "url": self.url}])
         return context
 
 

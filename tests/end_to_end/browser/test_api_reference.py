@@ -12,6 +12,7 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.end_to_end.browser.accessibility import overflow_pixels
 from tests.end_to_end.browser.navigation import open_tab
+from tests.support.cookies import get_cookie_name
 from tests.support.programs import axe_core
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer, Serve
@@ -85,7 +86,7 @@ def test_demo_agent_gets_a_token_and_claims_its_event(page: Page, server: LiveSe
     claim_section(page).get_by_role("button", name="Test Request").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("row", name="agent_id").get_by_role("combobox", name="Value").fill(agent_id)
-    page.context.add_cookies([{"name": "restante-session", "value": "x", "url": page.url}])
+    page.context.add_cookies([{"name": get_cookie_name(page.url), "value": "x", "url": page.url}])
     with page.expect_response("**/inbox/claim") as claim_response:
         dialog.get_by_role("button", name="Send post request").click()
     assert claim_response.value.status == 200

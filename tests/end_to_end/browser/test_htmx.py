@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -18,6 +19,7 @@ from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.passkeys import age_sessions
 from tests.end_to_end.browser.polling import pause_timers, poll
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
+from tests.support.cookies import get_cookie_name
 from tests.support.databases.per_worker import create_empty
 from tests.support.world import verbs
 
@@ -149,6 +151,32 @@ def test_denied_poll_is_shown_and_not_repeated(page: Page) -> None:
     assert not poll(page)
 
 
+WATCH_LIVE_REGIONS = """() => {
+  window.changes = [];
+  const observer = new MutationObserver((records) => changes.push(...records.map((r) => r.target.textContent)));
+  for (const region of document.querySelectorAll("[aria-live], [role=status], [role=alert]")) {
+    observer.observe(region, { subtree: true, childList: true, characterData: true });
+  }
+  const Original = Date, later = new Original().getTime() + 60_000;
+  window.Date = class extends Original {
+    constructor(value = later) { super(value); }
+  };
+}"""
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_poll_without_news_changes_no_live_region(page: Page, *, is_offline: bool) -> None:
+    open_paused(page, "/inboxes")
+    if is_offline:
+        page.route("**/inboxes", lambda route: route.fulfill(status=503))
+    assert poll(page)
+    page.evaluate(WATCH_LIVE_REGIONS)
+    assert poll(page)
+    assert page.evaluate("changes") == []
+    stopped_at = page.locator("[data-poll-status=offline] time")
+    assert not is_offline or re.fullmatch(r"\d\d:\d\d:\d\d", stopped_at.inner_text())
+
+
 def test_banner_names_the_database_when_it_is_down(
     server: SeededServer, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -161,7 +189,7 @@ def test_banner_names_the_database_when_it_is_down(
         patch.setattr(guard, "run_transaction", fail)
         client = server.world.app.test_client(use_cookies=False)
         error = client.get(
-            "/inboxes", base_url=server.url, headers={"Cookie": "restante-session=x"}
+            "/inboxes", base_url=server.url, headers={"Cookie": f"{get_cookie_name(server.url)}=x"}
         )
     response = {"status": error.status_code, "headers": dict(error.headers), "body": error.text}
     page.route("**/inboxes", lambda route: route.fulfill(**response), times=1)

@@ -81,7 +81,7 @@ def test_form_is_not_saved_after_sign_out(browser: Browser, world: World) -> Non
     browser.get("/members/invite")
     form, cookie = browser.page.form("/members/invite"), browser.cookie() or ""
     browser.send("/sign-out")
-    browser.client.set_cookie("restante-session", cookie, domain="127.0.0.1")
+    browser.client.set_cookie("restante-session-8000", cookie, domain="127.0.0.1")
     browser.post("/members/invite", {**form, "email": "new@example.com"})
     assert browser.answer.headers["Location"] == "/sign-in?next=/members/invite"
     foreign = {**form, "csrf": "x"}
@@ -107,7 +107,7 @@ def test_theme_change_by_script_returns_204(browser: Browser, world: World) -> N
     assert "theme.js" in browser.answer.text
     form, headers = browser.page.form("/theme"), {"HX-Request": "true"}
     assert browser.post("/theme", {**form, "theme": "dark"}, headers=headers).status_code == 204
-    assert browser.cookie("restante-theme") == "dark"
+    assert browser.cookie("restante-theme-8000") == "dark"
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     assert browser.post("/theme", {**form, "theme": "dark"}, headers=headers).status_code == 401
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
+from blueprints.console.common.cookies import FlashSessionInterface
 from restante.members.sessions import list_sessions
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import (
@@ -14,7 +17,8 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.support.world import Caller, World
+from tests.support.serving import copy_sqlite_template
+from tests.support.world import Caller, World, open_world
 
 pytestmark = pytest.mark.quick
 
@@ -88,10 +92,10 @@ class TestCookiesOnHttps:
     def test_cookie_without_host_prefix_is_ignored(self, world: World) -> None:
         """Another host of the domain can plant one; it cannot plant a `__Host-` one."""
         browser = signed_in(world, role=Role.TENANT_ADMIN)
-        kept = browser.client.get_cookie(f"__Host-{SESSION}", domain="inbox.example.com")
+        kept = browser.client.get_cookie("__Host-restante-session", domain="inbox.example.com")
         assert kept is not None
         other = Browser(world)
-        other.client.set_cookie(SESSION, kept.value, domain="inbox.example.com")
+        other.client.set_cookie("restante-session", kept.value, domain="inbox.example.com")
         assert other.get("/account").status_code == 303
 
 
@@ -225,3 +229,22 @@ def test_form_sent_after_sign_out_says_so(world: World, alice: Caller) -> None:
     )
     assert foreign.status_code == 403
     assert "You are signed out" not in browser.page.text
+
+
+@pytest.mark.parametrize("origin", ["http://localhost", "https://inbox.example.com"])
+def test_servers_on_one_host_name_share_no_cookie(origin: str, tmp_path: Path) -> None:
+    """A browser keeps one set of cookies for all ports of a host."""
+    names = []
+    for port in ("", ":8000", ":8001"):
+        url = f"sqlite:///{tmp_path}/restante{len(names)}.db"
+        copy_sqlite_template(url)
+        with open_world(url, {"public_url": origin + port}) as world:
+            browser = Browser(world)
+            headers = browser.get("/sign-in?next=/device").headers.getlist("Set-Cookie")
+            headers += browser.signs_in(make_member(world)).headers.getlist("Set-Cookie")
+            theme = browser.post("/theme", {"csrf": browser.token(), "theme": "dark"})
+            headers.append(theme.headers["Set-Cookie"])
+            with world.app.app_context():
+                flash = FlashSessionInterface().get_cookie_name(world.app)
+        names.append({flash, *(header.partition("=")[0] for header in headers)})
+    assert len(set.union(*names)) == sum(map(len, names))

@@ -18,7 +18,8 @@ from restante.models.members import LinkPurpose, Member, Role
 from tests.blueprints.console.support.html import Element, parse
 from tests.support.world import World
 
-SESSION = "restante-session"
+SESSION = "restante-session-8000"
+"""The session cookie of a server with the default public URL."""
 
 
 @dataclass

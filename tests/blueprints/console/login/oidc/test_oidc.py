@@ -29,12 +29,12 @@ def test_invited_member_can_sign_in_and_out(visitor: Visitor, world: World) -> N
     assert back.headers["Cache-Control"] == "no-store"
     shown = visitor.get("/account")
     assert EMAIL in shown.text
-    cookie = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    cookie = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     assert cookie is not None
     out = visitor.post("/sign-out")
     assert out.headers["Clear-Site-Data"] == '"cache"'
     assert not visitor.is_in()
-    visitor.client.set_cookie("restante-session", cookie.value, domain="127.0.0.1")
+    visitor.client.set_cookie("restante-session-8000", cookie.value, domain="127.0.0.1")
     assert not visitor.is_in()
     bound = world.state.database.run(lambda s: get_member_by_email(s, EMAIL))
     assert (bound.id, bound.status.value) == (who.id, "active")
@@ -163,19 +163,19 @@ def test_member_of_two_tenants_chooses_one(
     shown = visitor.get("/sign-in/which")
     assert "rival" in shown.text
     assert "third" not in shown.text
-    before = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    before = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     visitor.get("/sign-in/which")
     forged = visitor.post("/sign-in/which", member="opr_" + "0" * 32)
     assert forged.status_code == 404
     visitor.get("/sign-in/which")
     changed = visitor.post("/sign-in/which", member=there.public_id)
     assert (changed.status_code, changed.headers["Location"]) == (303, "/account")
-    after = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    after = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     assert before is not None
     assert after is not None
     assert before.value != after.value
     assert "rival" in visitor.get("/account").text
-    visitor.client.set_cookie("restante-session", before.value, domain="127.0.0.1")
+    visitor.client.set_cookie("restante-session-8000", before.value, domain="127.0.0.1")
     assert not visitor.is_in()
 
 

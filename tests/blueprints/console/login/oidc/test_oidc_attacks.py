@@ -86,17 +86,17 @@ def test_provider_error_is_shown_and_audited(visitor: Visitor, world: World) -> 
 
 def test_sign_in_replaces_and_ends_the_previous_session(visitor: Visitor, world: World) -> None:
     assert visitor.sign_in().status_code == 303
-    before = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    before = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     assert before is not None
     assert visitor.sign_in().status_code == 303
-    after = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    after = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     assert after is not None
     assert after.value != before.value
-    visitor.client.set_cookie("restante-session", before.value, domain="127.0.0.1")
+    visitor.client.set_cookie("restante-session-8000", before.value, domain="127.0.0.1")
     assert not visitor.is_in()
-    visitor.client.set_cookie("restante-session", "fixed-by-somebody", domain="127.0.0.1")
+    visitor.client.set_cookie("restante-session-8000", "fixed-by-somebody", domain="127.0.0.1")
     assert visitor.sign_in().status_code == 303
-    chosen = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    chosen = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     assert chosen is not None
     assert chosen.value != "fixed-by-somebody"
 

@@ -29,7 +29,7 @@ def link(world: World, operator: Member) -> str:
 
 
 def cookie(visitor: Visitor) -> str:
-    found = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
+    found = visitor.client.get_cookie("restante-session-8000", domain="127.0.0.1")
     assert found is not None
     return str(found.value)
 
@@ -66,9 +66,9 @@ def test_oidc_reauthentication_rotates_the_cookie(
     assert not asks_to_reauthenticate(visitor)
     after = cookie(visitor)
     assert after != before
-    visitor.client.set_cookie("restante-session", before, domain="127.0.0.1")
+    visitor.client.set_cookie("restante-session-8000", before, domain="127.0.0.1")
     assert not visitor.is_in()
-    visitor.client.set_cookie("restante-session", after, domain="127.0.0.1")
+    visitor.client.set_cookie("restante-session-8000", after, domain="127.0.0.1")
     entries = world.state.database.run(
         lambda s: list_entries(s, operator.tenant_id, limit=20)
     ).items
@@ -189,7 +189,7 @@ def test_configuring_a_provider_ends_the_sessions_that_bypass_it(
         database.context.has_identity_provider = False
         token = database.run(lambda s, method=method: begin_session(s, operator, method=method))
         database.context.has_identity_provider = True
-        visitor.client.set_cookie("restante-session", token, domain="127.0.0.1")
+        visitor.client.set_cookie("restante-session-8000", token, domain="127.0.0.1")
         assert visitor.is_in() == (method in (LoginMethod.OIDC, LoginMethod.LINK))
 
 
