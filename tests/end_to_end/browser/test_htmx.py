@@ -153,7 +153,9 @@ def test_denied_poll_is_shown_and_not_repeated(page: Page) -> None:
 
 WATCH_LIVE_REGIONS = """() => {
   window.changes = [];
-  const observer = new MutationObserver((records) => changes.push(...records.map((r) => r.target.textContent)));
+  const observer = new MutationObserver((records) => {
+    for (const { target } of records) changes.push(target.textContent);
+  });
   for (const region of document.querySelectorAll("[aria-live], [role=status], [role=alert]")) {
     observer.observe(region, { subtree: true, childList: true, characterData: true });
   }

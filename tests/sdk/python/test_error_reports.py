@@ -212,7 +212,7 @@ MISTAKES: dict[str, Callable[[], object]] = {
     "unknown option": lambda: Client(client_secret=MARKER, time_out=1),
     "invalid proxy": lambda: Client(proxy=f"http://user:{MARKER}@proxy:port"),
     "invalid proxy for keys": lambda: make_key_fetcher("http://localhost", proxy=f"{MARKER}@:"),
-    "no server for keys": lambda: make_key_fetcher(f"http://{CLOSED_PORT}")(),
+    "no server for keys": lambda: make_key_fetcher(f"http://{CLOSED_PORT}")(),  # noqa: PLW0108 - It must read the test's headers.
     "callback secret is not Base64": lambda: Verifier(secrets=[f"whsec_{MARKER}!"]),
     "callback secret is not in a list": lambda: Receiver(print, secrets=MARKER),
     "database URL without a driver": lambda: Database(f"oracle://user:{MARKER}@host/shop"),

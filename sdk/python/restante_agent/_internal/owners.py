@@ -15,7 +15,7 @@ if sys.platform != "win32":
 
 
 def belongs_to_another_user(info: os.stat_result) -> bool:
-    return hasattr(os, "geteuid") and info.st_uid != os.geteuid()
+    return info.st_uid != _get_user_id()
 
 
 def check_files(directory: Path) -> None:
@@ -35,13 +35,13 @@ def describe_owner(path: Path | str | None) -> str:
 
     They name the owner and a remedy. If `path` is missing, they are about its nearest folder.
     """
-    if path is None or sys.platform == "win32":
+    if path is None:
         return ""
     existing = _find_existing(Path(path))
     if not belongs_to_another_user(info := existing.stat()):
         return ""
     owner = find_user_name(info.st_uid)
-    if os.geteuid() == 0:
+    if _get_user_id() == 0:
         return f" {existing} belongs to {owner}. Run the command as that user, without sudo."
     if (target := _find_path_to_take_over(existing)) is None:
         return f" {existing} belongs to {owner}. Run the command as that user, or use another path."
@@ -49,8 +49,12 @@ def describe_owner(path: Path | str | None) -> str:
 
 
 def _suggest_chown(path: Path) -> str:
-    user = find_user_name(os.geteuid()) if sys.platform != "win32" else ""
-    return f"Run `sudo chown -R {user} {shlex.quote(str(path))}`."
+    return f"Run `sudo chown -R {find_user_name(_get_user_id())} {shlex.quote(str(path))}`."
+
+
+def _get_user_id() -> int:
+    """Return this process's user. Windows has no IDs, and reports 0 as the owner of every file."""
+    return os.geteuid() if hasattr(os, "geteuid") else 0
 
 
 def _find_existing(path: Path) -> Path:

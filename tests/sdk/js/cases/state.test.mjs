@@ -163,7 +163,10 @@ test("the error for a state directory that root has created names the owner and 
   const denied = Object.assign(new Error("permission denied"), { code: "EACCES", path: stateDirectory(location) });
   t.mock.method(process, "geteuid", () => userId);
   t.mock.method(fs.promises, "mkdir", () => Promise.reject(denied));
-  t.mock.method(fs, "statSync", (path) => ({ ...statSync(path), uid: path.startsWith(location.stateDir) ? 0 : userId }));
+  t.mock.method(fs, "statSync", (path) => ({
+    ...statSync(path),
+    uid: path.startsWith(location.stateDir) ? 0 : userId,
+  }));
   syncBuiltinESMExports();
   const error = await FileState.open(location).catch((thrown) => thrown);
   t.mock.restoreAll();
