@@ -37,11 +37,11 @@ def describe_unusable_folder(folder: Path, error: OSError) -> str:
     """Return the message for an instance folder that cannot be read or written."""
     return (
         f"RESTANTE_INSTANCE is {folder}, but must be a folder that user {os.geteuid()} can read and "
-        f"write ({error.strerror}).{describe_owner(_find_obstacle(folder, error))}"
+        f"write ({error.strerror}).{describe_owner(_get_obstacle(folder, error))}"
     )
 
 
-def _find_obstacle(folder: Path, error: OSError) -> Path:
+def _get_obstacle(folder: Path, error: OSError) -> Path:
     """Return the file that caused an error if it is in a usable folder, or else the folder."""
     return Path(error.filename or folder) if os.access(folder, os.R_OK | os.W_OK) else folder
 

@@ -27,14 +27,14 @@ def describe_owner(path: Path | str) -> str:
     owner_id = existing.stat().st_uid
     if os.geteuid() in (0, owner_id):
         return ""
-    user = _find_user_name(os.geteuid())
-    advice = f" {existing} belongs to {_find_user_name(owner_id)}. Run the command as that user, or"
+    user = _get_user_name(os.geteuid())
+    advice = f" {existing} belongs to {_get_user_name(owner_id)}. Run the command as that user, or"
     if existing != path:  # It can be a folder of the system, whose owner must not be changed.
         return f"{advice} use a path that belongs to {user}."
     return f"{advice} run `sudo chown -R {user} {shlex.quote(str(path))}`."
 
 
-def _find_user_name(user_id: int) -> str:
+def _get_user_name(user_id: int) -> str:
     try:
         return pwd.getpwuid(user_id).pw_name
     except KeyError:

@@ -45,6 +45,7 @@ REASONS = {
         "restante_server/serving/stream_handoff.py",
         "gevent.socket",
     ): "the caller's own connection, once it is a stream",
+    ("restante_server/serving/application.py", "socket"): "listens on IPv4 and IPv6 together",
     ("restante_server/serving/worker.py", "socket"): "options of accepted connections",
     ("restante_server/serving/connections.py", "socket"): "the caller's own connection",
     ("restante_server/cli/serve.py", "socket"): "listens, to see whether the port is free",

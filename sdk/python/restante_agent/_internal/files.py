@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 import filelock
 
-from restante_agent._internal.owners import belongs_to_another_user, describe_owner, find_user_name
+from restante_agent._internal.owners import belongs_to_another_user, describe_owner, get_user_name
 from restante_agent.errors import ConfigurationError
 
 T = TypeVar("T")
@@ -62,7 +62,7 @@ def read_private(path: Path) -> bytes | None:
             raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
         if belongs_to_another_user(info):
             raise ConfigurationError(
-                f"{path} belongs to {find_user_name(info.st_uid)}. Run the command as that user, or"
+                f"{path} belongs to {get_user_name(info.st_uid)}. Run the command as that user, or"
                 " delete the file and log in again."
             )
         if _POSIX and info.st_mode & 0o077:

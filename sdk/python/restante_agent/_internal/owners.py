@@ -26,7 +26,7 @@ def check_files(directory: Path) -> None:
                 info := path.stat()
             ):
                 raise ConfigurationError(
-                    f"{path} belongs to {find_user_name(info.st_uid)}. {_suggest_chown(directory)}"
+                    f"{path} belongs to {get_user_name(info.st_uid)}. {_suggest_chown(directory)}"
                 )
 
 
@@ -37,10 +37,10 @@ def describe_owner(path: Path | str | None) -> str:
     """
     if path is None:
         return ""
-    existing = _find_existing(Path(path))
+    existing = _get_existing(Path(path))
     if not belongs_to_another_user(info := existing.stat()):
         return ""
-    owner = find_user_name(info.st_uid)
+    owner = get_user_name(info.st_uid)
     if _get_user_id() == 0:
         return f" {existing} belongs to {owner}. Run the command as that user, without sudo."
     if (target := _find_path_to_take_over(existing)) is None:
@@ -49,7 +49,7 @@ def describe_owner(path: Path | str | None) -> str:
 
 
 def _suggest_chown(path: Path) -> str:
-    return f"Run `sudo chown -R {find_user_name(_get_user_id())} {shlex.quote(str(path))}`."
+    return f"Run `sudo chown -R {get_user_name(_get_user_id())} {shlex.quote(str(path))}`."
 
 
 def _get_user_id() -> int:
@@ -57,7 +57,7 @@ def _get_user_id() -> int:
     return os.geteuid() if hasattr(os, "geteuid") else 0
 
 
-def _find_existing(path: Path) -> Path:
+def _get_existing(path: Path) -> Path:
     """Return `path`, or else the nearest folder above it that this user can see."""
     path = path.absolute()
     return next(filter(os.path.exists, (path, *path.parents)))
@@ -74,7 +74,7 @@ def _find_path_to_take_over(path: Path) -> Path | None:
     return None
 
 
-def find_user_name(user_id: int) -> str:
+def get_user_name(user_id: int) -> str:
     """Return a user's name, or the ID of a user who has none."""
     if sys.platform != "win32":
         with suppress(KeyError):

@@ -101,8 +101,8 @@ def check_state_directory(directory: Path) -> Iterator[None]:
     except OSError as error:
         advice = describe_owner(error.filename) if isinstance(error, PermissionError) else ""
         raise ConfigurationError(
-            f"The state directory {directory} cannot be used ({error.strerror}).{advice} To use"
-            " another directory, set RESTANTE_STATE_DIR."
+            f"The state directory {directory} cannot be used ({error.strerror}).{advice} Set"
+            " RESTANTE_STATE_DIR to use another directory."
         ) from error
 
 
