@@ -26,6 +26,7 @@ from restante_server.app_root import APP_ROOT, MIGRATIONS
 from restante_server.app_startup import load_app_settings
 from restante_server.config import Settings
 from restante_server.demo.ports import DemoPorts
+from restante_server.error_reports import hide_locals, hide_locals_in_logs, remove_locals
 from restante_server.release import TemplateLoader
 from restante_server.serving.forwarded import ForwardedMiddleware
 from restante_server.templating import StripIndentation
@@ -48,6 +49,14 @@ BLUEPRINTS = (
 )
 
 
+class Application(Flask):
+    def handle_exception(self, e: Exception) -> Response:
+        """Handle an error that no error handler has caught. Flask sends it to error trackers."""
+        remove_locals(e)
+        return super().handle_exception(e)
+
+
+@hide_locals
 def create_app(
     settings: Settings | None = None,
     *,
@@ -60,9 +69,10 @@ def create_app(
     ports. It is not a setting, so that no environment variable can turn it on. `with_migrate` adds
     Flask-Migrate, which `restante serve` leaves out to start sooner.
     """
+    hide_locals_in_logs()
     is_checked = settings is not None
     settings = settings or load_app_settings()
-    app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
+    app = Application("restante", root_path=str(APP_ROOT), static_folder=None)
     app.jinja_loader = TemplateLoader()
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False

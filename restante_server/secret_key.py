@@ -22,6 +22,7 @@ from restante.crypto import DecryptionFailed
 from restante.errors import RestanteError
 from restante.models.auth import ServerKey
 from restante.operations.instance_dir import SECRET_FILE, create_private
+from restante.operations.owners import describe_owner
 from restante.storage.transaction import Database
 from restante_server.config import GENERATE_SECRET_COMMAND, MIN_SECRET_LENGTH, Settings
 
@@ -133,7 +134,7 @@ def _read_key_file(file: Path) -> str:
         is_shared, key = file.stat().st_mode & 0o077, file.read_text(errors="replace").strip()
     except OSError as error:
         raise SecretKeyError(
-            f"Cannot read the secret key in {file}: {error.strerror}. Run this as the file's owner."
+            f"Cannot read the secret key in {file}: {error.strerror}.{describe_owner(file)}"
         ) from None
     if is_shared:
         raise SecretKeyError(

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from restante.errors import RestanteError
+from restante.operations.owners import describe_owner
 
 SECRET_FILE = "secret.key"
 ORPHAN_WAIT_SECONDS = 10
@@ -37,8 +38,13 @@ def describe_unusable_folder(folder: Path, error: OSError) -> str:
     """Return the message for an instance folder that cannot be read or written."""
     return (
         f"RESTANTE_INSTANCE is {folder}, but must be a folder that user {os.geteuid()} can read and "
-        f"write ({error.strerror})."
+        f"write ({error.strerror}).{describe_owner(_get_obstacle(folder, error))}"
     )
+
+
+def _get_obstacle(folder: Path, error: OSError) -> Path:
+    """Return the file that caused an error if it is in a usable folder, or else the folder."""
+    return Path(error.filename or folder) if os.access(folder, os.R_OK | os.W_OK) else folder
 
 
 def create_private(file: Path, content: str) -> None:

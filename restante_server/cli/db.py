@@ -19,6 +19,7 @@ from restante.audit.verify import VerificationProgress
 from restante.operations import copy, epochs, instance_dir, restore, sqlite_files
 from restante.operations.copy import CopyError
 from restante.operations.epochs import RestoreLog
+from restante.operations.owners import check_owner
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
@@ -295,6 +296,8 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
 
 def upgrade_schema(settings: Settings) -> str | None:
     """Create or upgrade the tables, and return the schema revision."""
+    if settings.embedded:
+        check_owner(settings.database_file)
     # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
     # checks the server itself once it has the lock.
     engine = make_engine(

@@ -22,6 +22,7 @@ from restante.errors import RestanteError, TrialRestore
 from restante.models.members import Role
 from restante.operations import epochs
 from restante.operations.instance_dir import describe_unusable_folder
+from restante.operations.owners import check_owner
 from restante.operations.reencrypt import list_decryption_warnings
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
@@ -153,6 +154,8 @@ def require_database(settings: Settings) -> None:
 def open_engine(settings: Settings) -> AbstractContextManager[Engine]:
     """Open an engine on the configured database, which must exist."""
     require_database(settings)
+    if settings.embedded:
+        check_owner(settings.database_file)
     return open_engine_on(settings.database_url)
 
 
