@@ -40,7 +40,7 @@ router = Router(agents, tag="Claims", delivery=True, access=own_agent(ScopeActio
 
 _MAX_EVENTS = 1_000
 _LOCKED_RECHECK_SECONDS = 1.0
-"""When a long poll tries locked events again. No notification comes if their lock simply ends."""
+"""When a long poll tries locked or held-back events again. No notification says that they are free."""
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 
 
@@ -294,7 +294,9 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
         content["results"] = results
     empty = not (result.events or result.spent or result.reason or is_abandoned)
     recheck_seconds = _LOCKED_RECHECK_SECONDS if result.claimable else None
-    return ApiResponse(content, empty=empty, recheck_seconds=recheck_seconds)
+    return ApiResponse(
+        content, empty=empty, recheck_seconds=recheck_seconds, is_held_back=result.is_held_back
+    )
 
 
 def _resume(call: ApiRequest, resumption: Resumption, options: ClaimOptions) -> ClaimResult:

@@ -117,6 +117,7 @@ class ApiResponse(Generic[Model]):
         content: A value for orjson to serialize, or bytes to send unchanged.
         empty: Whether there was nothing to return, so that a long poll keeps waiting.
         recheck_seconds: When a waiting request runs again at the latest.
+        is_held_back: Whether other long polls may get events, although this one is empty.
     """
 
     content: Any
@@ -124,6 +125,7 @@ class ApiResponse(Generic[Model]):
     headers: Mapping[str, str] = field(default_factory=lambda: NO_STORE)
     empty: bool = False
     recheck_seconds: float | None = None
+    is_held_back: bool = False
 
     @classmethod
     def no_outcome(cls, recheck_seconds: float | None) -> ApiResponse[Model]:

@@ -23,6 +23,10 @@ class PollResult(Protocol):
     def empty(self) -> bool:
         """Whether there was nothing to return."""
 
+    @property
+    def is_held_back(self) -> bool:
+        """Whether there are events that only this poll may not take."""
+
 
 Result = TypeVar("Result", bound=PollResult)
 
@@ -44,7 +48,7 @@ class PollGroup:
                 return None
             started_at = time.monotonic()
             result = run()
-            if result.empty:
+            if result.empty and not result.is_held_back:
                 self._empty_at = max(self._empty_at, started_at)
             return result
 

@@ -176,8 +176,6 @@ def _build_delivery(session: Session, message: Message, agent: Principal, body: 
         fields["ordering_key"] is not None,
         read_traceparent(fields["traceparent"]),
         settling.has_free_failure(session, event_id, fields["claim_generation"]),
-        was_lost=fields["attempts"] > 1 and settling.was_lost(session, event_id),
-        is_last_attempt=fields["attempts"] >= fields["max_attempts"],
     )
     return Request(replace(message, message_id=fields["event_id"], body=body), agent, event)
 

@@ -118,12 +118,7 @@ class DeliveryLoop:
 
     def _start(self, request: Request) -> None:
         request.sent_at = self._sender.clock()
-        running = [each.event for each in self.requests if each.event and not each.is_finished]
         self.requests.append(request)
-        if request.event and any(map(request.event.must_run_apart, running)):
-            request.is_finished = request.is_deferred = True
-            self._woken.set()
-            return
         if not request.is_challenge:
             self.sent += 1
         self._start_thread(partial(self._send, request))

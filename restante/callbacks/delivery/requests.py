@@ -21,7 +21,6 @@ class HeldEvent:
     Attributes:
         generation: The claim's fencing number.
         has_free_failure: See `rules.decide`.
-        was_lost: The endpoint dropped the connection of its last attempt, as it does when it crashes.
     """
 
     event_id: bytes
@@ -31,12 +30,6 @@ class HeldEvent:
     has_ordering_key: bool
     traceparent: str | None
     has_free_failure: bool
-    was_lost: bool = False
-    is_last_attempt: bool = False
-
-    def must_run_apart(self, other: HeldEvent) -> bool:
-        """Return whether one of two events may crash the endpoint, and quarantine the other with it."""
-        return self.was_lost and other.was_lost and (self.is_last_attempt or other.is_last_attempt)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +49,13 @@ class Ending:
 class Request:
     """An event, a notification of the events up to `cursor`, or else a paused callback's challenge.
 
-    The loop and the request's own thread fill in the last five fields.
+    The loop and the request's own thread fill in the last four fields.
 
     Attributes:
         agent: The agent with the scopes that it had at the claim, so that it can always settle.
         sent_at: The monotonic time from which the handler's timeout counts.
         ending: None for a challenge, and for a delivery that was withdrawn before it was sent.
         challenge: The result of the challenge, if one was sent.
-        is_deferred: It was withdrawn, because its event must not run beside that of an open request.
     """
 
     message: Message
@@ -74,7 +66,6 @@ class Request:
     ending: Ending | None = None
     challenge: ChallengeResult | None = None
     is_finished: bool = False
-    is_deferred: bool = False
 
     @property
     def is_challenge(self) -> bool:

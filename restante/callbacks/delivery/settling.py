@@ -20,7 +20,7 @@ from restante.callbacks.delivery.reply import Reply
 from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, HeldEvent, Request
 from restante.callbacks.delivery.rules import EVENT_ERROR_STATUSES, Effect
 from restante.inbox.events.delays import delay_error
-from restante.inbox.events.failures import NO_RESPONSE, Failure, FailureOutcome, load_last_failure
+from restante.inbox.events.failures import NO_RESPONSE, Failure, FailureOutcome
 from restante.inbox.events.rows import select_by_event_id
 from restante.inbox.events.timeline import count_outages
 from restante.inbox.leasing import settle
@@ -49,12 +49,6 @@ def compute_hold(timeout_seconds: int) -> int:
 def has_free_failure(session: Session, event_id: bytes, generation: int) -> bool:
     """Return whether a failed challenge can still excuse a failure of a claimed event."""
     return generation == 1 or not count_outages(session, event_id, reason=FREE_FAILURE_NOTE)
-
-
-def was_lost(session: Session, event_id: bytes) -> bool:
-    """Return whether an event last failed with a lost connection, which a proxy reports as 502."""
-    error = load_last_failure(session, event_id).error
-    return error is not None and error["code"] in (NO_RESPONSE.code, "callback_502")
 
 
 def settle_requests(session: Session, requests: Sequence[Request], now: datetime) -> set[bytes]:
@@ -120,8 +114,6 @@ def _is_outage(ending: Ending) -> bool:
 def _build_settlement(session: Session, request: Request) -> Settlement:
     event, ending = not_null(request.event), request.ending
     claim = event.event_id, event.generation
-    if request.is_deferred:
-        return Release(*claim, request.message.timeout_seconds)
     # A failure that has caused a challenge uses no attempt only if it is the free one.
     is_excused = ending is not None and _is_outage(ending) and request.challenge is not None
     note = FREE_FAILURE_NOTE if is_excused else None

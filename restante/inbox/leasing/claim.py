@@ -21,7 +21,7 @@ from restante.inbox.events.page_size import ITEM_OVERHEAD_BYTES, fit_page, store
 from restante.inbox.events.rows import is_listed
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.leasing import claim_id as claim_ids
-from restante.inbox.leasing.claim_order import ClaimQuery, lock_last, lock_next
+from restante.inbox.leasing.claim_order import ClaimQuery, lock_last, lock_matching, lock_next
 from restante.inbox.leasing.claimed_event import (
     SAVED_COLUMNS,
     ClaimedContent,
@@ -29,6 +29,7 @@ from restante.inbox.leasing.claimed_event import (
 )
 from restante.inbox.leasing.in_flight import summarize_for_claims
 from restante.inbox.leasing.live_claims import load_live_events
+from restante.inbox.leasing.lost_leases import select_compatible
 from restante.inbox.leasing.prefetch import trim_prefetched
 from restante.inbox.reading.summary import (
     COUNT_CAP,
@@ -100,6 +101,7 @@ class ClaimResult:
         claimable: The number of events that are still claimable, up to `count_cap`.
         reason: Why the agent may not claim at the moment: `paused`, `throttled` or `in_flight`.
         throttled_until: The end of the agent's hour, if `reason` is `throttled`.
+        is_held_back: The claim passed over events that its consumer may not take (see `lost_leases`).
         spent: True if the claim id was repeated or resumed, and has no live lease.
         error: Set if the request's cursor or epoch is no longer valid. Nothing was claimed then.
     """
@@ -110,6 +112,7 @@ class ClaimResult:
     next_poll_ms: int = 0
     reason: str | None = None
     throttled_until: datetime | None = None
+    is_held_back: bool = False
     spent: bool = False
     error: CursorGone | None = None
 
@@ -137,7 +140,7 @@ class _Inbox:
     Attributes:
         admitted: The claims that may take new events.
         locked: The locked events, in claim order. None if the claims did not look for any.
-        taken: The number of events that the claims have taken.
+        taken: The events that the claims have taken.
     """
 
     agent_id: bytes
@@ -145,12 +148,12 @@ class _Inbox:
     claims: list[Claim]
     admitted: list[Claim] = field(default_factory=list)
     locked: Sequence[EventRow] | None = None
-    taken: int = 0
+    taken: set[EventRow] = field(default_factory=set)
 
     @property
     def allowance(self) -> int:
         """How many more events the agent's limits let it claim."""
-        return self.summary.allowance - self.taken
+        return self.summary.allowance - len(self.taken)
 
     @property
     def has_events_to_take(self) -> bool:
@@ -163,6 +166,19 @@ class _Inbox:
     def count_wanted(self, request: ClaimOptions) -> int:
         """Return the most events that a claim takes. Prefetching would waste an hourly limit."""
         return request.limit + (request.prefetch if self.summary.throttle.limit is None else 0)
+
+    def list_remaining(self, now: datetime) -> list[EventRow]:
+        """Return the locked events that no claim has taken. An expired one is left to its timer."""
+        return [
+            row
+            for row in self.locked or ()
+            if row not in self.taken and not has_passed(row.expires_at, now)
+        ]
+
+    def list_taken(self, consumer: str | None) -> list[EventRow]:
+        """Return the events that the claims of one consumer have taken."""
+        own = [item for item in self.admitted if item.request.consumer == consumer]
+        return [row for item in own for row in item.events]
 
 
 def claim(session: Session, agent: Principal, request: ClaimOptions) -> ClaimResult:
@@ -310,22 +326,40 @@ def _lock_events(session: Session, inboxes: Sequence[_Inbox]) -> datetime:
 
 def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
     """Give each admitted claim the next locked events that it may take."""
-    # An event that has just expired is left to its timer.
-    remaining = [row for row in inbox.locked or () if not has_passed(row.expires_at, now)]
     for item in inbox.admitted:
         if inbox.allowance <= 0:
             item.result.reason = "in_flight"
-        queue = _sort_for_probe(remaining, item.request) if item.request.probe else remaining
-        wanted = queue[: min(inbox.count_wanted(item.request), inbox.allowance)]
-        item.events = _fit_page(
-            session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)
-        )
-        for row in item.events:
-            remaining.remove(row)
-        inbox.taken += len(item.events)
-    # Concurrent claims have skipped the rest, so they must be told to try again.
-    for project_id in {row.project_id for row in remaining}:
-        notify(session, inbox.agent_id, project_id)
+            continue
+        wanted = trim_prefetched(_choose_events(session, inbox, item, now), item.request.limit)
+        item.events = _fit_page(session, inbox.agent_id, wanted)
+        inbox.taken.update(item.events)
+    # Concurrent claims have skipped the rest, so they must be told to try again. If all events
+    # were held back, that would only repeat these claims, and the others poll after a second.
+    if inbox.taken:
+        for project_id in {row.project_id for row in inbox.list_remaining(now)}:
+            notify(session, inbox.agent_id, project_id)
+
+
+def _choose_events(session: Session, inbox: _Inbox, item: Claim, now: datetime) -> list[EventRow]:
+    """Return the next events for a claim. Lock further ones in place of any that are held back."""
+    request, queue = item.request, inbox.list_remaining(now)
+    count = min(inbox.count_wanted(request), inbox.allowance)
+    selection = select_compatible(
+        session,
+        _sort_for_probe(queue, request) if request.probe else queue,
+        count,
+        consumer=request.consumer or "",
+        taken=inbox.list_taken(request.consumer),
+    )
+    missing = count - len(selection.events)
+    if selection.passing is None or not missing:
+        return selection.events
+    item.result.is_held_back = True
+    locked = {row.sequence_number: row for row in inbox.locked or ()}
+    query = ClaimQuery(inbox.agent_id, inbox.summary.claimable_projects, missing)
+    further = lock_matching(session, query, selection.passing, excluding=locked)
+    inbox.locked = [*locked.values(), *further]
+    return [*selection.events, *(row for row in further if not has_passed(row.expires_at, now))]
 
 
 def _sort_for_probe(rows: Sequence[EventRow], request: ClaimOptions) -> list[EventRow]:
@@ -405,7 +439,9 @@ def _serialize_events(session: Session, claims: Sequence[Claim], now: datetime) 
 def _count_against_throttle(session: Session, inbox: _Inbox) -> None:
     summary = inbox.summary
     if inbox.taken and summary.throttle.limit is not None:
-        inbox.summary = summary._replace(throttle=summary.throttle.add(inbox.taken, summary.now))
+        inbox.summary = summary._replace(
+            throttle=summary.throttle.add(len(inbox.taken), summary.now)
+        )
         save_throttle(session, inbox.agent_id, inbox.summary.throttle)
 
 
@@ -419,7 +455,7 @@ def _complete_results(session: Session, inbox: _Inbox) -> None:
             result.throttled_until = summary.throttled_until
         result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
         if not summary.paused:
-            result.claimable = min(summary.claimable(inbox.taken), item.request.count_cap)
+            result.claimable = min(summary.claimable(len(inbox.taken)), item.request.count_cap)
         has_events = bool(result.events or result.claimable)
         result.next_poll_ms = next_poll_ms(session, inbox.agent_id, summary, has_events=has_events)
 

@@ -9,13 +9,13 @@ several projects merges their queues without locks and then locks the first rows
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import ColumnElement, bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
@@ -43,6 +43,10 @@ class ClaimCandidateRow(NamedTuple):
 
     rank: int
     sequence_number: int
+
+
+Peek = CompiledStatement[ClaimCandidateRow]
+"""A statement that reads one page of a project's claimable events, without locks."""
 
 
 @dataclass(slots=True, eq=False)
@@ -77,7 +81,7 @@ def lock_next(
     if is_oceanbase(get_connection(session).dialect):
         # Its LIMIT also counts skipped rows, so a statement must list only rows that it may take.
         return {
-            query.recipient_id: _lock_across_projects(session, *query, spare=0)
+            query.recipient_id: lock_matching(session, query, _PEEK, spare=0)
             for query in queries
             if query.projects
         }
@@ -92,7 +96,9 @@ def lock_next(
     locked = {query.recipient_id: rows for query, rows in zip(single, results, strict=True)}
     for query in queries:
         if len(query.projects) > 1:
-            locked[query.recipient_id] = _lock_across_projects(session, *query)
+            locked[query.recipient_id] = lock_matching(
+                session, query, _PEEK, spare=SPARE_CANDIDATES
+            )
     return locked
 
 
@@ -112,15 +118,21 @@ def lock_last(
     return _LOCK_LISTED.rows(session, inbox | {"numbers": sorted(numbers), "max_rows": query.limit})
 
 
-def _lock_across_projects(
+def lock_matching(
     session: Session,
-    recipient_id: bytes,
-    projects: Sequence[CachedProject],
-    limit: int,
+    query: ClaimQuery,
+    peek: Peek,
     *,
-    spare: int = SPARE_CANDIDATES,
+    spare: int = 0,
+    excluding: Collection[int] = (),
 ) -> list[ClaimableRow]:
-    queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
+    """Lock the first events that `peek` finds in any of the projects, without waiting.
+
+    `excluding` has the sequence numbers of the events that the transaction has already locked.
+    """
+    recipient_id, projects, limit = query
+    found = _merged_queue(session, peek, recipient_id, projects, limit + SPARE_CANDIDATES)
+    queue = (candidate for candidate in found if candidate.sequence_number not in excluding)
     locked: list[ClaimableRow] = []
     candidates: list[ClaimCandidateRow] = []
     while remaining := limit - len(locked):
@@ -148,6 +160,18 @@ def select_claimable(*columns: Any) -> AnySelect:
     return _in_claim_order(indexes.select_events(QueueEntry.__table__, *columns))
 
 
+def build_peek(condition: ColumnElement[bool]) -> Peek:
+    """Build the statement that finds the claimable events whose rows meet a condition."""
+    return _page_queue(select_claimable(_RANK, _NUMBER).where(condition))
+
+
+def _page_queue(query: AnySelect) -> Peek:
+    is_after = (bindparam("after_rank") < _RANK) | (
+        (bindparam("after_rank") == _RANK) & (bindparam("after_number") < _NUMBER)
+    )
+    return CompiledStatement(query.where(is_after).limit(bindparam("size")), ClaimCandidateRow)
+
+
 def _in_claim_order(query: AnySelect) -> AnySelect:
     return (
         query.with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
@@ -161,9 +185,13 @@ def _in_claim_order(query: AnySelect) -> AnySelect:
 
 
 def _merged_queue(
-    session: Session, recipient_id: bytes, projects: Sequence[CachedProject], expected: int
+    session: Session,
+    peek: Peek,
+    recipient_id: bytes,
+    projects: Sequence[CachedProject],
+    expected: int,
 ) -> Iterator[ClaimCandidateRow]:
-    """Iterate over (rank, sequence_number) of all claimable events in claim order, without locks.
+    """Iterate over the claimable events that `peek` finds, in claim order, without locks.
 
     The first pages of all projects are read in one round trip and hold about `expected` rows.
     """
@@ -172,14 +200,17 @@ def _merged_queue(
         {"recipient": recipient_id, "project": project.id, "size": size, **_QUEUE_START}
         for project in projects
     ]
-    pages = _PEEK.rows_for_each(session, queries)
+    pages = peek.rows_for_each(session, queries)
     return heapq.merge(
-        *(_project_queue(session, query, page) for query, page in zip(queries, pages, strict=True))
+        *(
+            _project_queue(session, peek, query, page)
+            for query, page in zip(queries, pages, strict=True)
+        )
     )
 
 
 def _project_queue(
-    session: Session, query: dict[str, Any], page: Sequence[ClaimCandidateRow]
+    session: Session, peek: Peek, query: dict[str, Any], page: Sequence[ClaimCandidateRow]
 ) -> Iterator[ClaimCandidateRow]:
     """Yield a project's first page, then read further pages on demand, doubling the total."""
     yield from page
@@ -190,21 +221,13 @@ def _project_queue(
             "after_number": page[-1].sequence_number,
             "size": min(read, MAX_CANDIDATES),
         }
-        page = _PEEK.rows(session, query)
+        page = peek.rows(session, query)
         read += len(page)
         yield from page
 
 
 _RANK, _NUMBER = QueueEntry.rank, QueueEntry.sequence_number
-_PEEK = CompiledStatement(
-    _in_claim_order(select(_RANK, _NUMBER))
-    .where(
-        (bindparam("after_rank") < _RANK)
-        | ((bindparam("after_rank") == _RANK) & (bindparam("after_number") < _NUMBER))
-    )
-    .limit(bindparam("size")),
-    ClaimCandidateRow,
-)
+_PEEK = _page_queue(_in_claim_order(select(_RANK, _NUMBER)))
 _PEEK_LAST = CompiledStatement(
     _in_claim_order(select(_RANK, _NUMBER))
     .order_by(None)

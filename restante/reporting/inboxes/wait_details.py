@@ -16,6 +16,7 @@ from restante.accounts.projects import load_projects
 from restante.auth.credentials import select_usable_credentials
 from restante.inbox.events import failures, lookup
 from restante.inbox.events.lookup import StoredRow
+from restante.inbox.leasing.lost_leases import list_lost
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, OrderingKey
 from restante.models.types import not_null
@@ -38,6 +39,7 @@ class WaitDetails:
         error: The failure of the last claim, as the API shows it.
         is_granted: The agent may claim in `project`, so only a credential is missing.
         narrow_logins: The labels of the agent's logins that may not claim in `project`.
+        has_lost_lease: A worker that holds another such event may have to pass it over.
     """
 
     wait: Wait
@@ -49,6 +51,7 @@ class WaitDetails:
     project: str = ""
     is_granted: bool = False
     narrow_logins: Sequence[str] = ()
+    has_lost_lease: bool = False
 
 
 def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
@@ -72,6 +75,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
             head = lookup.get_event(session, head_id, StoredRow)
             details.other = summarize_event(head, wait.facts.summary.now)
         case WaitReason.ACCESS | WaitReason.AGENT:
+            details.has_lost_lease = bool(list_lost(session, [event]))
             projects = load_projects(session, tenant_id).values()
             details.project = next(p.slug for p in projects if p.id == event.project_id)
             needed = {ProjectScope(slug, ScopeAction.CLAIM) for slug in (details.project, "*")}

@@ -165,7 +165,7 @@ export class PollSchedule {
     this.#pollNow = true;
   }
 
-  /** Claim now if events wait because the agent had reached its `max_in_flight`. */
+  /** Claim now if the last claim left all claimable events, as it does at `max_in_flight`. */
   leaseEnded() {
     if (this.#awaitsCapacity) this.pollNow();
   }
@@ -209,9 +209,10 @@ export class PollSchedule {
     const isContended = !count && !claim.spent && claim.claimable && !claim.reason;
     if (count || isContended) this.#interval = MIN_POLL_SECONDS;
     if (count ? claim.claimable || count >= limit : claim.spent) this.#pollNow = true;
-    this.#awaitsCapacity = claim.reason === "in_flight" && claim.claimable > 0;
+    // The server also holds events back from a consumer that runs a last attempt after a crash.
+    this.#awaitsCapacity = Boolean(isContended) || (claim.reason === "in_flight" && claim.claimable > 0);
     // No frame announces another consumer's ack, or the end of a race or a throttle.
-    const needsPoll = this.#awaitsCapacity || isContended || claim.reason === "throttled";
+    const needsPoll = this.#awaitsCapacity || claim.reason === "throttled";
     const expectsFrames = this.hasStream && this.trustsStream && !needsPoll;
     // Only an empty claim advances the worker's saved position, so one follows the last event.
     this.#reliesOnStream = expectsFrames && !count && !claim.reason;

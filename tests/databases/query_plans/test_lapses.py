@@ -1,4 +1,4 @@
-"""Resuming and reporting read only the lapses that concern them."""
+"""Resuming, reporting and claiming read only the lapses that concern them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from restante.inbox.events.lapses import is_unreported
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.state.cancel import cancel_for_removal
@@ -43,9 +44,15 @@ def test_lapse_queries_do_not_read_the_history(inbox: AgentInbox) -> None:
     pass_time(database, days=1)
     abandoned, held = quarantine(inbox, "abandoned"), quarantine(inbox, "held")
     reported = quarantine(inbox, "reported", resumable=False)
+    inbox.publish_many([inbox.publication(max_attempts=2)] * 3)
+    inbox.take()
+    pass_time(database, 70)
+    inbox.run_due()
+    options = ClaimOptions(projects=(inbox.tenant.projects["p"],))
     remove = partial(cancel_for_removal, recipient_id=inbox.id, actor="test", limit=10)
     for name, work in {
         "receipt": partial(is_unreported, event_id=overdue.id),
+        "last attempt": partial(claim, agent=inbox.agent, request=options),
         "resume": resuming(inbox, "held", held, consumer="laptop"),
         "withdraw": resuming(inbox, "reported", reported, consumer="laptop"),
         "overdue": report_overdue_quarantines,

@@ -421,6 +421,16 @@ def test_event_beside_a_crash_completes_although_the_limit_recovers_between_retr
     assert (bad, slow[0], endpoint.count_runs(0)) == (("quarantined", 3), "completed", 3)
 
 
+def test_accepted_last_attempt_holds_back_another_without_using_it(endpoint: Endpoint) -> None:
+    endpoint.handle = lambda _: 202
+    endpoint.publish(2, max_attempts=2, backoff=(0, 0))
+    endpoint.run(1.5 * MINUTE)
+    assert endpoint.list_states() == [("claimed", 2), ("pending", 1)]
+    endpoint.handle = lambda _: 204
+    endpoint.run(MINUTE)
+    assert endpoint.list_states() == [("quarantined", 2), ("completed", 2)]
+
+
 @pytest.mark.all_databases
 def test_other_outages_do_not_use_up_the_free_failure(endpoint: Endpoint) -> None:
     endpoint.publish(max_attempts=1)

@@ -41,6 +41,16 @@ ASKS = [
 ]
 
 SEQUENCES = {
+    "last_attempts_after_a_lapse_run_apart": [
+        ("publish", "cy", *[Message(f"e{n}", max_attempts=2) for n in range(3)]),
+        ("claim", "ann", Claim(limit=3)),
+        *SLEEP,
+        ("publish", "cy", Message("e3")),
+        ("claim", "ann", Claim(limit=2)),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("ack", "e0@ann", 2)),
+        ("claim", "ann", Claim(limit=2)),
+    ],
     "question_expires_with_its_asker": [*ASKS, *SLEEP],
     "answer_follows_a_question_out_of_quarantine": [
         *ASKS,

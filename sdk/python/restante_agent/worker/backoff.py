@@ -66,7 +66,7 @@ class PollSchedule:
         self._woken = True
 
     def lease_ended(self) -> None:
-        """Make a claim due if events wait because the agent had reached its `max_in_flight`."""
+        """Make a claim due if the last one left all claimable events, as it does at `max_in_flight`."""
         if self._awaits_capacity:
             self.wake()
 
@@ -103,9 +103,11 @@ class PollSchedule:
         if (claim.claimable or len(claim.events) >= limit) if claim.events else claim.spent:
             self._woken = True
         suggested = (claim.next_poll_ms or 0) / 1000
-        self._awaits_capacity = claim.reason == "in_flight" and bool(claim.claimable)
+        is_full = claim.reason == "in_flight" and claim.claimable
+        # The server also holds events back from a consumer that runs a last attempt after a crash.
+        self._awaits_capacity = bool(is_full or lost_race)
         # No frame announces another consumer's ack, or the end of a race or a throttle.
-        needs_poll = self._awaits_capacity or lost_race or claim.reason == "throttled"
+        needs_poll = self._awaits_capacity or claim.reason == "throttled"
         expects_frames = self.is_streaming and self.trusts_stream and not needs_poll
         # Only an empty claim advances the worker's saved position, so one follows the last event.
         self._relies_on_stream = expects_frames and not (claim.events or claim.reason)

@@ -52,6 +52,15 @@ class Scene:
         start(self.ci, self.agent)
         return self.publish()
 
+    def crash(self) -> dict[str, Any]:
+        for _ in range(2):
+            self.publish(max_attempts=2)
+        error = {"code": "consumer_lost", "message": "The consumer exited."}
+        for event in self.agent.claim():
+            try_settle(self.agent, event, "release", error=error, delay_seconds=0)
+        assert len(self.agent.claim()) == 1
+        return event
+
     def after(self, _result: object, **fields: Any) -> dict[str, Any]:
         return self.publish(**fields)
 
@@ -123,6 +132,7 @@ CASES: list[tuple[str, Callable[[Scene], dict[str, Any]], str]] = [
     ("outage", lambda s: s.release(outage={"reason": "No model."}), "No model."),
     ("callback", lambda s: s.after(registered(s.agent)), "needs a tenant admin's approval"),
     ("agent", lambda s: s.after(decided(s.admin, registered(s.agent), "approve")), "is connected"),
+    ("agent", Scene.crash, "does not get two such events at once"),
     ("agent", Scene.publish, "No worker is connected"),
 ]
 

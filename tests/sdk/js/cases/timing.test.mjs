@@ -83,6 +83,14 @@ test("a worker at max_in_flight polls only while events wait", () => {
   assert.deepEqual([getDelay(3), getDelay(0)], [1, 300]);
 });
 
+test("the end of a lease triggers a claim for held-back events", () => {
+  const schedule = new PollSchedule({ random: lowest, now: 0 });
+  schedule.claimSucceeded(claim({ claimable: 3, next_poll_ms: 1000 }), { limit: 4, now: 0 });
+  assert.equal(schedule.dueAt(), 1);
+  schedule.leaseEnded();
+  assert.ok(schedule.dueAt() <= 0);
+});
+
 test("failed claims back off for up to a minute", () => {
   const schedule = new PollSchedule({ random: highest, now: 0 });
   const delays = Array.from({ length: 9 }, () => {

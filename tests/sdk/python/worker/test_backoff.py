@@ -86,6 +86,14 @@ def test_worker_at_max_in_flight_polls_only_while_events_wait() -> None:
     assert get_delay(claimable=0) >= 300.0
 
 
+def test_end_of_a_lease_triggers_a_claim_for_held_back_events() -> None:
+    schedule = PollSchedule(random=Random(1), now=0.0)
+    schedule.claim_succeeded(make_claim(claimable=3, next_poll_ms=1_000), limit=4, now=0.0)
+    assert schedule.due_at() == 1.0
+    schedule.lease_ended()
+    assert schedule.due_at() <= 0.0
+
+
 def test_wake_triggers_exactly_one_claim() -> None:
     schedule = PollSchedule(random=Random(1), now=0.0)
     schedule.is_streaming = schedule.trusts_stream = True

@@ -161,7 +161,8 @@ class Inboxes(Events):
         room = (limits.max_in_flight or UNLIMITED) - len(self.find("claimed", agent=agent))
         if reason := self._find_limit(agent):
             return {"results": results, "events": [], "reason": reason}
-        queue = self.list_claimable(agent, claim.projects)[: min(room, allowance)]
+        queue = self._keep_apart(agent, self.list_claimable(agent, claim.projects))
+        queue = queue[: min(room, allowance)]
         taken, rest = queue[: claim.limit], queue[claim.limit :]
         if not limits.max_claims_per_hour and not any(map(_is_at_risk, taken)):
             taken += takewhile(_can_prefetch, rest[: claim.prefetch])
@@ -169,6 +170,20 @@ class Inboxes(Events):
         if events and claim.id:
             self.claims[agent, claim.id] = events
         return {"results": results, "events": events, "reason": None}
+
+    def _keep_apart(self, agent: str, queue: Sequence[ModelEvent]) -> list[ModelEvent]:
+        """Leave out the events that must not join those of the only consumer."""
+        held = [event for event in self.find("claimed", agent=agent) if event.attempts > 1]
+        are_last = [event.attempts >= event.message.max_attempts for event in held if event.lapses]
+        allowed = []
+        for event in queue:
+            if event.attempts and event.lapses:
+                is_last = event.attempts + 1 >= event.message.max_attempts
+                if are_last and (is_last or any(are_last)):
+                    continue
+                are_last.append(is_last)
+            allowed.append(event)
+        return allowed
 
     def list_claimable(self, agent: str, projects: Sequence[str] = PROJECTS) -> list[ModelEvent]:
         """Return the events that the agent can claim now, in claim order."""
