@@ -10,11 +10,12 @@ import logging
 import math
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from restante.callbacks.delivery.exchange import Exchange, NextStep
 from restante.callbacks.delivery.reply import Reply
-from restante.callbacks.delivery.requests import Ending, Request
+from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, Request
 from restante.callbacks.delivery.rules import USES_NO_ATTEMPT, Decision, Effect
 from restante.callbacks.delivery.scheduler import CallbackLease
 from restante.callbacks.delivery.sender import Sender
@@ -126,6 +127,7 @@ class DeliveryLoop:
     def _send(self, request: Request) -> None:
         try:
             self._sender.send(self.lease, request)
+            _wait_for_late_handler(request)
         except Exception:  # The event must not pay for a bug, and the loop must not spin.
             fields = {"tag": "callback_send_failed", "callback": self.lease.callback.public_id}
             log.exception("Could not send a request to a callback.", extra=fields)
@@ -134,3 +136,14 @@ class DeliveryLoop:
         finally:
             request.is_finished = True
             self._woken.set()
+
+
+def _wait_for_late_handler(request: Request) -> None:
+    """After a timeout, keep a request with an ordering key open until its handler's deadline.
+
+    Settling earlier would have to abandon the lease, which loses the timeout's error and retry delay.
+    """
+    event, ending = request.event, request.ending
+    if event and event.has_ordering_key and ending and 0 < ending.busy_seconds <= TRANSIT_SECONDS:
+        threading.Event().wait(ending.busy_seconds)
+        request.ending = replace(ending, busy_seconds=0)

@@ -110,7 +110,7 @@ def _adjust_limit(hook: Callback, ending: Ending, now: datetime) -> None:
     caution = timedelta(seconds=CAUTION_TIMEOUTS * hook.timeout_seconds)
     is_cautious = hook.timed_out_at is not None and now < hook.timed_out_at + caution
     # A proxy reports a lost connection as 502.
-    is_lost = reply.is_unanswered or reply.status == HTTPStatus.BAD_GATEWAY
+    is_lost = reply.is_unanswered or reply.is_timeout or reply.status == HTTPStatus.BAD_GATEWAY
     if pauses:
         limit = 1
     elif is_lost or ending.decision.effect is not Effect.GO_ON:

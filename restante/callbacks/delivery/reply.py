@@ -43,13 +43,13 @@ class Reply:
 
     @property
     def is_timeout(self) -> bool:
-        """Whether the server or a gateway stopped waiting for the endpoint."""
+        """Whether the server, a gateway or the receiver stopped waiting for the handler."""
         return self.cause is NetworkCause.TIMEOUT or self.status == HTTPStatus.GATEWAY_TIMEOUT
 
     @property
     def is_unanswered(self) -> bool:
         """Whether the handler may still be working on the request."""
-        return self.was_sent and (self.status is None or self.is_timeout)
+        return self.was_sent and self.reported is None and (self.status is None or self.is_timeout)
 
 
 def parse_retry_after(text: str, now: datetime) -> float:

@@ -46,7 +46,10 @@ def decide(
     """
     if reply.status == 410:
         return Decision(DeliveryOutcome.GONE, Effect.SUSPEND)
-    if answer := _read_answer(reply):
+    answer = _read_answer(reply)
+    if answer is USES_ATTEMPT and reply.is_timeout:  # The receiver has reported its own timeout.
+        return Decision(answer, Effect.GO_ON if send_challenge() else Effect.PAUSE)
+    if answer:
         return Decision(answer, Effect.GO_ON)
     if reply.status in (429, 503) or reply.reports_outage:
         return Decision(USES_NO_ATTEMPT, Effect.SLOW_DOWN)

@@ -17,7 +17,7 @@ from restante.accounts.throttle import refund_claims
 from restante.callbacks.delivery.outcome_header import describe_invalid_outcome
 from restante.callbacks.delivery.pacing import compute_event_delay
 from restante.callbacks.delivery.reply import Reply
-from restante.callbacks.delivery.requests import TRANSIT_SECONDS, Ending, HeldEvent, Request
+from restante.callbacks.delivery.requests import Ending, HeldEvent, Request
 from restante.callbacks.delivery.rules import EVENT_ERROR_STATUSES, Effect
 from restante.inbox.events.delays import delay_error
 from restante.inbox.events.failures import NO_RESPONSE, Failure, FailureOutcome
@@ -117,7 +117,7 @@ def _build_settlement(session: Session, request: Request) -> Settlement:
     # A failure that has caused a challenge uses no attempt only if it is the free one.
     is_excused = ending is not None and _is_outage(ending) and request.challenge is not None
     note = FREE_FAILURE_NOTE if is_excused else None
-    if ending and event.has_ordering_key and ending.busy_seconds > TRANSIT_SECONDS:
+    if ending and event.has_ordering_key and ending.busy_seconds:
         uses_attempt = ending.decision.outcome is DeliveryOutcome.USES_ATTEMPT
         return Abandon(
             *claim, math.ceil(ending.busy_seconds), uses_attempt=uses_attempt, outage_note=note

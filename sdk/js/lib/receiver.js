@@ -19,6 +19,8 @@ import { TimestampError, VerificationError, Verifier } from "./verifier.js";
 const OPTIONS = ["secrets", "client", "jwks", "origin", ...Object.keys(HANDLER_OPTIONS)];
 const MAX_BODY_BYTES = 16 * 1024 * 1024;
 const DEFAULT_TIMEOUT_SECONDS = 60;
+/** How much earlier a very late handler stops, so that the server still waits for the explanation. */
+const RESPONSE_SECONDS = 2;
 const API_ATTEMPTS = 3;
 const ORIGIN = /^https?:\/\/[^/?]*/;
 const OUTCOME_HEADER = "restante-outcome";
@@ -100,13 +102,13 @@ export class Receiver {
       this.#log.error(NOT_AN_EVENT);
       return { status: 501, headers: { "content-type": "text/plain" }, body: NOT_AN_EVENT };
     }
-    const deadline = computeDeadline(headers, receivedAt);
-    if (deadline <= systemClock.now()) return this.#reportOutage(LATE);
+    const limit = computeTimeLimit(headers, receivedAt);
+    if (limit.seconds <= 0) return this.#reportOutage(LATE);
     const delivery = new Delivery(received.body, systemClock);
     delivery.agentId = this.#options.client?.agentId ?? null;
-    delivery.leaseDeadline = deadline; // The server renews the lease until then.
-    const outcome = await this.#callHandler(delivery);
-    if (outcome === null) return { status: 504 };
+    delivery.leaseDeadline = systemClock.now() + limit.seconds; // The server renews the lease until then.
+    const outcome = await this.#callHandler(delivery, limit.message);
+    if (outcome === null) return { ...(limit.failure && this.#buildResponse(delivery, limit.failure)), status: 504 };
     if (!this.#options.sendTraces) delete settle.leaseOutcome(outcome).error?.trace;
     const remaining = settle.needsMoreScopes(outcome) ? await this.#settleThroughApi(delivery, outcome) : outcome;
     return remaining === null ? { status: 202 } : this.#buildResponse(delivery, remaining);
@@ -128,15 +130,12 @@ export class Receiver {
   /**
    * Return the handler's outcome, or null if it has stopped.
    * @param {Delivery} delivery
+   * @param {string} stopMessage
    * @returns {Promise<Outcome | null>}
    */
-  async #callHandler(delivery) {
-    const seconds = Math.round(delivery.leaseRemainingMs / 1000);
+  async #callHandler(delivery, stopMessage) {
     const timer = setTimeout(() => {
-      this.#log.warn(
-        `The handler reached the callback's timeout event_id=${delivery.event.event_id}. It had ${seconds} seconds. ` +
-          "Increase timeoutSeconds. If that is already longer, the receiver is overloaded or has a wrong clock.",
-      );
+      this.#log.warn(`${stopMessage} event_id=${delivery.event.event_id}`);
       delivery.stop("timeout");
     }, delivery.leaseRemainingMs);
     try {
@@ -218,12 +217,28 @@ function limitWaits(client, delivery) {
 const hasLeaseEnded = (error) =>
   error instanceof errors.StaleClaim || error.failures?.some(({ problem }) => problem?.type?.endsWith("stale-claim"));
 
-/** Return when the server stops waiting for a verified request, in the seconds of `systemClock`. */
-function computeDeadline({ "restante-timeout": text, "webhook-timestamp": timestamp }, receivedAt) {
+/**
+ * Return the seconds that the handler of a verified request has, and the message to log if it is stopped.
+ * With less than half of the timeout, also return the failure to report then.
+ */
+function computeTimeLimit({ "restante-timeout": text, "webhook-timestamp": timestamp }, receivedAt) {
   const timeout = /^[0-9]{1,3}$/.test(text) ? Number(text) : DEFAULT_TIMEOUT_SECONDS;
   // The timestamp is rounded down to a second. A clock that is behind must not add time.
   const age = Date.now() / 1000 - (Number(timestamp) + 1);
-  return Math.min(systemClock.now() - age, receivedAt) + timeout;
+  const late = Math.max(age, systemClock.now() - receivedAt);
+  const left = timeout - late;
+  if (late <= left) {
+    const message =
+      `The handler reached the callback's timeout. It had ${Math.round(left)} seconds. Increase timeoutSeconds. ` +
+      "If that is already longer, the receiver is overloaded or has a wrong clock.";
+    return { seconds: left, message };
+  }
+  const seconds = left - Math.min(RESPONSE_SECONDS, left / 2);
+  const message =
+    `The handler was stopped after ${Math.round(seconds)} of its ${timeout} seconds, because the request was about ` +
+    `${Math.round(late)} seconds late. Either the clock of the receiver or of the server's database is wrong, or the ` +
+    "request waited for a busy receiver or a cold start.";
+  return { seconds, message, failure: settle.failAttempt("callback_late", message, "unknown") };
 }
 
 /** Return `origin` with the path and the query of `url`, which may be relative. */

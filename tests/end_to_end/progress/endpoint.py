@@ -93,11 +93,11 @@ class Endpoint:
         events = [self.inbox.publication(payload=b'{"number":%d}' % n, **fields) for n in numbers]
         self.event_ids += [event.event_id for event in self.inbox.publish_many(events)]
 
-    def use_sdk(self, handle: Callable[[Delivery], object]) -> None:
-        """Answer deliveries with the guide's Flask application."""
-        app, receiver = (
-            Flask("endpoint"),
-            Receiver(handle, secrets=[SECRET], _clock=self._read_unix_time),
+    def use_sdk(self, handle: Callable[[Delivery], object], *, clock_error: float = 0) -> None:
+        """Answer deliveries with the guide's Flask application, whose clock can be ahead."""
+        app = Flask("endpoint")
+        receiver = Receiver(
+            handle, secrets=[SECRET], _clock=lambda: self._read_unix_time() + clock_error
         )
         app.post("/", endpoint="hook")(lambda: receiver.handle_flask(request))
 

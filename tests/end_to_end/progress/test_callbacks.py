@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from itertools import pairwise
 from random import Random
@@ -9,10 +10,13 @@ from random import Random
 import pytest
 from sqlalchemy import select
 
+from restante.callbacks.delivery.loop import SHUTDOWN_SECONDS
+from restante.callbacks.delivery.requests import TRANSIT_SECONDS
 from restante.egress.errors import FailureCause
 from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
+from restante.models.callbacks import Callback
 from restante.models.inbox import EventHistory
-from restante.storage.loading import count_rows
+from restante.storage.loading import count_rows, load_detached
 from restante_agent import Delivery, Outage
 from tests.blueprints.support.callbacks import http
 from tests.end_to_end.progress.endpoint import HOUR, MINUTE, TIMEOUT_SECONDS, Answer, Endpoint
@@ -255,6 +259,78 @@ def test_unanswered_event_keeps_its_key_but_not_its_place_until_its_deadline(
     assert (
         endpoint.inbox.read(endpoint.event_ids[0])["last_error"]["code"] == "callback_no_response"
     )
+
+
+@pytest.mark.parametrize("answer", [FailureCause.TIMEOUT, FailureCause.PROTOCOL, 504])
+@pytest.mark.parametrize("ending", ["quarantined", "expired", "cancelled"])
+def test_key_waits_for_a_late_handler_however_its_event_ends(
+    endpoint: Endpoint, answer: Answer, ending: str
+) -> None:
+    """A receiver's deadline can be a second after the server's, because timestamps are rounded."""
+
+    def handle(number: int) -> Answer:
+        if number == 0 and ending == "cancelled":
+            endpoint.inbox.cancel(endpoint.event_ids[0])
+        return endpoint.work(TIMEOUT_SECONDS, answer) if number == 0 else 204
+
+    endpoint.handle = handle
+    fields = {"quarantined": {"max_attempts": 1}, "expired": {"expires_in_seconds": 5}}
+    endpoint.publish(ordering_key="k", **fields.get(ending, {}))
+    endpoint.publish(ordering_key="k")
+    endpoint.run(MINUTE)
+    first, second = (sent.at for sent in endpoint.requests if sent.number is not None)
+    assert second - first >= TIMEOUT_SECONDS + TRANSIT_SECONDS
+    assert [status for status, _ in endpoint.list_states()] == [ending, "completed"]
+
+
+def test_key_waits_for_a_late_handler_if_the_server_stops_at_the_timeout(
+    endpoint: Endpoint,
+) -> None:
+    endpoint.handle = lambda number: 204 if number else endpoint.work(MINUTE)
+    endpoint.publish(ordering_key="k", expires_in_seconds=5)
+    endpoint.publish(ordering_key="k")
+    endpoint.run(TIMEOUT_SECONDS - SHUTDOWN_SECONDS + 0.25)
+    (loop,) = endpoint.dispatcher.loops
+    loop.stop()
+    endpoint.run(2 * MINUTE)
+    first, second = (sent.at for sent in endpoint.requests if sent.number is not None)
+    assert second - first >= TIMEOUT_SECONDS + TRANSIT_SECONDS
+
+
+def test_timeout_of_an_event_with_a_key_keeps_its_error(endpoint: Endpoint) -> None:
+    fail_first(endpoint, 1, FailureCause.TIMEOUT)
+    endpoint.publish(ordering_key="k", max_attempts=1)
+    endpoint.run(MINUTE)
+    assert endpoint.inbox.read(endpoint.event_ids[0])["last_error"]["code"] == "callback_timeout"
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+def test_handler_that_a_wrong_clock_stops_uses_an_attempt_and_names_the_clock(
+    endpoint: Endpoint, key: str | None
+) -> None:
+    def handle(delivery: Delivery) -> None:
+        delivery.wait_stopped(30)
+
+    endpoint.use_sdk(handle, clock_error=TIMEOUT_SECONDS - 2)
+    endpoint.publish(ordering_key=key, max_attempts=1)
+    endpoint.run(MINUTE)
+    ((status, attempts, error),) = endpoint.list_endings()
+    assert (status, attempts) == ("quarantined", 1)
+    assert re.search("seconds late.*clock", str(error))
+
+
+@pytest.mark.parametrize("passes_challenge", [True, False])
+def test_report_of_a_late_request_slows_the_callback_as_a_timeout_does(
+    endpoint: Endpoint, *, passes_challenge: bool
+) -> None:
+    body = b'{"error": {"code": "callback_late", "message": "It was late."}}'
+    endpoint.handle = lambda _: http(body, status=504, fields="Restante-Outcome: release\r\n")
+    endpoint.gateway = lambda: None if passes_challenge or not endpoint.count_runs(None) else 502
+    endpoint.publish()
+    endpoint.run(0.5)
+    hook = endpoint.inbox.run(lambda s: load_detached(s, select(Callback), {}))[0]
+    assert hook.reduced_limit == (7.5 if passes_challenge else 1)
+    assert endpoint.list_states() == [("pending", 1)]
 
 
 @pytest.mark.parametrize("status", [429, 503])

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import inspect
-import re
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import copy_context
 from functools import partial
-from threading import Timer
 from typing import Any
 
 import anyio
@@ -25,6 +22,7 @@ from restante_agent.callbacks.adapters import (
     respond_to_flask,
 )
 from restante_agent.callbacks.api_settler import ApiSettler
+from restante_agent.callbacks.deadline import Deadline
 from restante_agent.callbacks.keys import Jwks
 from restante_agent.callbacks.responses import (
     OUTCOME_HEADER,
@@ -32,6 +30,7 @@ from restante_agent.callbacks.responses import (
     build_outcome_response,
     refuse_request,
     report_outage,
+    report_timeout,
 )
 from restante_agent.callbacks.runtimes import AsyncRuntime, BlockingRuntime, Runtime
 from restante_agent.callbacks.verifier import (
@@ -50,7 +49,6 @@ from restante_agent.worker import actions
 from restante_agent.worker.agent import await_in_context, get_call_soon
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
 
-_DEFAULT_TIMEOUT_SECONDS = 60
 _EXITED = (
     "The handler exited with {code!r}. If it did not call sys.exit, the web server stopped it."
     " Raise the web server's timeout, such as gunicorn's --timeout."
@@ -59,10 +57,6 @@ _LATE = (
     "The handler did not start, because the request is past its deadline or dated in the future."
     " Either the receiver has too few threads for the callback's max_in_flight, or its clock is"
     " wrong."
-)
-_TIMED_OUT = (
-    "The handler reached the callback's timeout event_id=%s. It had %.0f seconds. Increase"
-    " timeout_seconds. If that is already longer, the receiver has too few threads or a wrong clock."
 )
 _NOT_AN_EVENT = (
     "Receiver handles events, but this request is a notification. Register the callback with the"
@@ -162,17 +156,19 @@ class Receiver:
         if "claim_generation" not in message.body:
             log.error(_NOT_AN_EVENT)
             return _NOT_AN_EVENT.encode(), 501, {"Content-Type": "text/plain"}
-        deadline = self._compute_deadline(request.headers, received_at)
+        deadline = Deadline(request.headers, received_at, self._clock())
         return await self._deliver(runtime, decode(ClaimedEvent, message.body), deadline)
 
-    async def _deliver(self, runtime: Runtime, event: ClaimedEvent, deadline: float) -> Response:
-        if deadline <= elapsed_seconds():
+    async def _deliver(self, runtime: Runtime, event: ClaimedEvent, deadline: Deadline) -> Response:
+        if deadline.has_passed:
             return report_outage(_LATE)
         delivery = WorkerDelivery(event)
-        with _stop_at(deadline, delivery):
-            action = await self._run_handler(runtime, delivery)
+        try:
+            action = await self._run_handler(runtime, delivery, deadline)
+        finally:
+            deadline.cancel_timer()
         if action is None:
-            return b"", 504, {}
+            return report_timeout(delivery, deadline.failure)
         if not self._send_traces:
             action = actions.remove_trace(action)
         if isinstance(action, Ask | Turn):
@@ -180,16 +176,9 @@ class Receiver:
             return (b"", 202, {}) if outage is None else build_outcome_response(delivery, outage)
         return build_outcome_response(delivery, action)
 
-    def _compute_deadline(self, headers: Mapping[str, str], received_at: float) -> float:
-        """Return when the server stops waiting for a verified request, in `elapsed_seconds`."""
-        headers = {name.lower(): value.strip() for name, value in headers.items()}
-        text = headers.get("restante-timeout", "")
-        timeout = int(text) if re.fullmatch(r"[0-9]{1,3}", text) else _DEFAULT_TIMEOUT_SECONDS
-        # The timestamp is rounded down to a second. A clock that is behind must not add time.
-        age = self._clock() - (int(headers["webhook-timestamp"]) + 1)
-        return min(elapsed_seconds() - age, received_at) + timeout
-
-    async def _run_handler(self, runtime: Runtime, delivery: WorkerDelivery) -> Action | None:
+    async def _run_handler(
+        self, runtime: Runtime, delivery: WorkerDelivery, deadline: Deadline
+    ) -> Action | None:
         """Call the handler and return what to send to the server, or None if it has stopped."""
         event = delivery.event
         context = HandlerContext(event.event_id, project=event.project, agent_id=self._agent_id)
@@ -197,7 +186,7 @@ class Receiver:
             with use_context(context), trace_handler(event) as delivery.traceparent:
                 try:
                     with actions.log_caught_outcome(event.event_id):
-                        result = await self._call_handler(runtime, delivery)
+                        result = await self._call_handler(runtime, delivery, deadline)
                 except BaseException as raised:
                     if (result := actions.find_raised_outcome(raised)) is None:
                         raise
@@ -213,35 +202,23 @@ class Receiver:
                 raise
             return actions.handle_error(delivery, error, self._outage_errors)
 
-    async def _call_handler(self, runtime: Runtime, delivery: WorkerDelivery) -> object:
+    async def _call_handler(
+        self, runtime: Runtime, delivery: WorkerDelivery, deadline: Deadline
+    ) -> object:
         if checks.is_async_function(self._handler):
-            result = self._start_handler(delivery)
+            result = self._start_handler(delivery, deadline)
         else:
-            result = await runtime.call(self._start_handler, delivery)
+            result = await runtime.call(self._start_handler, delivery, deadline)
         if inspect.isawaitable(result):
             result = await runtime.wait(_await_until_timeout(result, delivery))
         checks.check_handler_ran(result, "Await it in the handler.")
         return result
 
-    def _start_handler(self, delivery: WorkerDelivery) -> object:
-        if not delivery.lease_remaining_ms:  # The request has waited too long for a thread.
+    def _start_handler(self, delivery: WorkerDelivery, deadline: Deadline) -> object:
+        if deadline.has_passed:  # The request has waited too long for a thread.
             return Outage(_LATE)
+        deadline.start_timer(delivery)
         return self._handler(delivery)
-
-
-@contextmanager
-def _stop_at(deadline: float, delivery: WorkerDelivery) -> Iterator[None]:
-    """Stop the delivery if the block runs until `deadline`. The server renews its lease until then."""
-    seconds = deadline - elapsed_seconds()
-    delivery.on_stop(lambda _: log.warning(_TIMED_OUT, delivery.event.event_id, seconds))
-    delivery.extend(deadline)
-    timer = Timer(seconds, delivery.stop, [StopReason.TIMEOUT])
-    timer.daemon = True
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()
 
 
 async def _await_until_timeout(result: Awaitable[object], delivery: WorkerDelivery) -> object:

@@ -31,6 +31,14 @@ def report_outage(reason: str) -> Response:
     return _json.dumps({"outage": {"reason": reason}}), _STATUSES[Outage], headers
 
 
+def report_timeout(delivery: WorkerDelivery, failure: AttemptFailed | None) -> Response:
+    """Return the response for a handler that was stopped, with the error that explains it, if any."""
+    if failure is None:
+        return b"", 504, {}
+    body, _, headers = build_outcome_response(delivery, failure)
+    return body, 504, headers
+
+
 def build_outcome_response(delivery: WorkerDelivery, ending: Ending) -> Response:
     """Return the response that settles an event. Its body has the fields of a settle request."""
     settlement = Settlement(delivery.event.event_id, delivery.generation, ending, delivery.run)

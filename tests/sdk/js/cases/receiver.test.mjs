@@ -79,7 +79,25 @@ test("the handler is stopped at the timeout", async () => {
     await once(delivery.signal, "abort");
     assert.deepEqual([delivery.stopped, delivery.stopReason], [true, "timeout"]);
   });
-  assert.equal((await post(receiver, signWithAge(0, 3))).status, 504);
+  const { status, body } = await post(receiver, signWithAge(0, 3));
+  assert.deepEqual([status, body], [504, ""]);
+});
+
+test("a handler that is stopped early says how late the request was", async () => {
+  const receiver = createReceiver(async (delivery) => {
+    await once(delivery.signal, "abort");
+    delivery.signal.throwIfAborted();
+  });
+  const { status, headers, body } = await post(receiver, signWithAge(58));
+  assert.deepEqual([status, headers.get("restante-outcome")], [504, "release"]);
+  assert.deepEqual([body.error.code, body.error.outcome], ["callback_late", "unknown"]);
+  assert.match(body.error.message, /of its 60 seconds.* 5[7-9] seconds late.*clock/);
+});
+
+test("a very late handler leaves time for its response", async () => {
+  const receiver = createReceiver((delivery) => delivery.leaseRemainingMs);
+  const { result } = (await post(receiver, signWithAge(41))).body;
+  assert.ok(result > 0 && result <= 18_000, `${result} ms are left`);
 });
 
 test("the deadline counts from the signed timestamp", async () => {

@@ -154,8 +154,32 @@ def test_handler_is_stopped_at_the_timeout(post: Post, *, is_async: bool) -> Non
         assert delivery.wait_stopped(30)
         return None
 
-    assert post(make_receiver(handle), *sign(timeout=3)).status_code == 504
+    response = post(make_receiver(handle), *sign(timeout=3))
+    assert (response.status_code, response.content) == (504, b"")
     assert [delivery.stop_reason for delivery in seen] == ["timeout"]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_handler_that_is_stopped_early_says_how_late_the_request_was(
+    post: Post, *, is_async: bool
+) -> None:
+    def handle(delivery: Delivery) -> object:
+        if is_async:
+            return asyncio.Event().wait()
+        assert delivery.wait_stopped(30)
+        return None
+
+    response = deliver(handle, post, _clock=lambda: SECONDS + 59)
+    assert (response.status_code, response.headers["Restante-Outcome"]) == (504, "release")
+    error = response.json()["error"]
+    assert (error["code"], error["outcome"]) == ("callback_late", "unknown")
+    assert re.search(r"of its 60 seconds.* 5[89] seconds late.*clock", error["message"])
+
+
+def test_very_late_handler_leaves_time_for_its_response(post: Post) -> None:
+    """The server stops waiting up to a second before the deadline that the timestamp gives."""
+    response = deliver(lambda d: d.lease_remaining_ms, post, _clock=lambda: SECONDS + 41)
+    assert 0 < response.json()["result"] <= 18_000
 
 
 @pytest.mark.parametrize(("age", "seconds_left"), [(0.9, 60), (-20, 60), (41, 20)])
