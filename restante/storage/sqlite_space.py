@@ -6,17 +6,20 @@ moves pages from the end of the file into free ones, so it needs no second copy 
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 import shutil
 import sqlite3
-from contextlib import closing
+import tempfile
 from functools import partial
 from pathlib import Path
-from typing import Any
 
-from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
+from restante.errors import Overloaded
+from restante.storage.failures import Refusal, classify
+from restante.storage.sqlite_statements import checkpoint, execute_without_lock
 from restante.storage.transaction import Database
 
 SPARE_PAGES = 256
@@ -67,26 +70,43 @@ def release_free_pages(database: Database) -> int:
     """
     if database.engine.dialect.name != "sqlite":
         return 0
-    total = 0
+    try:
+        return _release_batches(database)
+    finally:
+        checkpoint(database.engine)
+
+
+def has_free_space(folder: Path, size: int) -> bool:
+    """Return whether `size` bytes fit on a folder's disk. Other obstacles are left to the caller.
+
+    It writes a file, because the free space depends on the user's quota and reserved blocks.
+    """
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            file.write(os.urandom(size))
+    except OSError as error:
+        return error.errno not in (errno.ENOSPC, errno.EDQUOT)
+    return True
+
+
+def _release_batches(database: Database) -> int:
+    total, limit = 0, BATCH_PAGES
     for _ in range(MAX_BATCHES):
-        ((mode, free_pages),) = _execute_without_lock(database, _READ_FREE_PAGES)
+        ((mode, free_pages),) = execute_without_lock(database.engine, _READ_FREE_PAGES)
         if mode != _INCREMENTAL or free_pages <= SPARE_PAGES:
             break
-        pages = min(free_pages - SPARE_PAGES, BATCH_PAGES)
-        database.run(partial(_release_batch, pages=pages))
-        total += pages
-    _execute_without_lock(database, "PRAGMA wal_checkpoint(PASSIVE)")
-    return total
-
-
-def _execute_without_lock(database: Database, sql: str) -> list[Any]:
-    """Run a statement outside a transaction, which would take the write lock. Raises DBAPIError."""
-    with closing(database.engine.raw_connection()) as connection:
-        cursor: Any = connection.cursor()
+        pages = min(free_pages - SPARE_PAGES, limit)
         try:
-            return list(cursor.execute(sql))
-        except sqlite3.Error as error:
-            raise DBAPIError.instance(sql, None, error, sqlite3.Error) from error
+            database.run(partial(_release_batch, pages=pages))
+        except Overloaded as error:
+            if pages == 1 or classify(error.__cause__) is not Refusal.DISK_FULL:
+                raise
+            limit = 1  # The write-ahead log cannot grow until smaller batches have made room.
+        else:
+            total, limit = total + pages, min(2 * limit, BATCH_PAGES)
+            if limit < BATCH_PAGES:
+                checkpoint(database.engine)
+    return total
 
 
 def _release_batch(session: Session, pages: int) -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
 from datetime import datetime
 from itertools import chain
 from typing import Any
 
-from sqlalchemy import CompoundSelect, Connection, UpdateBase
+from sqlalchemy import CompoundSelect, Connection, Engine, UpdateBase
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.exc import DBAPIError
 
@@ -61,6 +62,25 @@ class SqliteStatement:
                 arguments += value
                 lists.append(",".join("?" * len(value)))
         return self._template % tuple(lists), arguments
+
+
+def execute_without_lock(engine: Engine, sql: str) -> list[Any]:
+    """Run a statement outside a transaction, which would take the write lock. Raises DBAPIError."""
+    try:
+        with closing(engine.raw_connection()) as connection:
+            cursor: Any = connection.cursor()
+            return list(cursor.execute(sql))
+    except sqlite3.Error as error:
+        raise DBAPIError.instance(sql, None, error, sqlite3.Error) from error
+
+
+def checkpoint(engine: Engine) -> None:
+    """Copy the write-ahead log into the file, as far as readers allow. Raises DBAPIError.
+
+    The next write then reuses the log from its start. The log keeps its size, because another
+    program could take any space that it returned to a full disk.
+    """
+    execute_without_lock(engine, "PRAGMA wal_checkpoint(PASSIVE)")
 
 
 def _format_time(time: datetime) -> str:

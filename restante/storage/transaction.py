@@ -11,7 +11,8 @@ session and never commit. These signals make an operation run again, so it must 
                       row has been deleted
     DBAPIError        The database, for example     Database.run    It runs as often as `_ATTEMPTS`
                       after a deadlock                              allows, or for a second while
-                                                                    SQLite is busy.
+                                                                    SQLite is busy. On a full disk,
+                                                                    SQLite checkpoints first.
     InboxLocked       `inbox.state`, if it finds    Database.run    The request queues for the
                       an inbox or a key locked                      inbox, and starts again with a
                                                                     first attempt.
@@ -74,6 +75,7 @@ from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
 from restante.storage.mysql.lost_commits import CommitGuard, LostCommitDetector
 from restante.storage.session import create_session, load_expired
+from restante.storage.sqlite_statements import checkpoint
 
 log = logging.getLogger("restante.storage")
 T = TypeVar("T")
@@ -453,6 +455,11 @@ class Database:
         refusal = classify(error)
         if refusal is None:
             raise error
+        if refusal is Refusal.DISK_FULL and self._sqlite_lock is not None:
+            with suppress(DBAPIError):  # It fails if the file itself must grow.
+                checkpoint(self.engine)
+                if not retries:  # Perhaps only the write-ahead log had no room.
+                    return 1
         if refusal in _ATTEMPTS:
             self.count_retry(error, retries)
         if retries + 1 >= _ATTEMPTS.get(refusal, 1):

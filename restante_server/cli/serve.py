@@ -13,21 +13,24 @@ import re
 import socket
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import click
 from sqlalchemy import Engine
+from sqlalchemy.exc import DBAPIError
 
 from restante.auth.server_keys import TokenKeys
+from restante.errors import RestanteError
 from restante.operations import epochs
 from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
 from restante.storage import migrate as schema
 from restante.storage.diagnostics import Severity, check_server
 from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import load_connection_limit
+from restante.storage.sqlite_space import has_free_space, release_free_pages
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
@@ -47,6 +50,9 @@ DEFAULT_PORT = 8000
 PORT_WAIT_SECONDS = 5.0
 """How long to wait for the port. The workers of a killed server hold it for a moment."""
 _PORT_POLL_SECONDS = 0.1
+START_BYTES = 128 * 1024
+"""The disk space that a server needs to start on SQLite: for its log, the log's index and small files."""
+_DISK_POLL_SECONDS = 1.0
 log = logging.getLogger("restante.start")
 
 
@@ -154,6 +160,8 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     configure_logging(settings.log_format)
     check_environment()
     workers = _count_workers(settings, workers)
+    if settings.embedded:
+        _wait_for_disk_space(settings)
     require_writable(settings.instance)
     banner_data: dict[str, Any] = {"url": settings.public_url}
     text = f"Restante is running at {settings.public_url}"
@@ -213,6 +221,22 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
             banner=format_result(banner_data, text),
             local_demo=demo_ports,
         )
+
+
+def _wait_for_disk_space(settings: Settings) -> None:
+    """On a full disk, shrink the SQLite file. If that is impossible, wait until space returns."""
+    file, has_warned = settings.database_file, False
+    while file.exists() and not has_free_space(file.parent, START_BYTES):
+        if has_warned:
+            time.sleep(_DISK_POLL_SECONDS)
+        else:
+            message = "The disk of %s is full. The server starts as soon as %d KiB are free."
+            log.warning(message, file, START_BYTES // 1024, extra={"tag": "disk_full"})
+            has_warned = True
+        engine = make_engine(settings.database_url)
+        with suppress(RestanteError, DBAPIError):
+            release_free_pages(Database(engine))
+        engine.dispose()
 
 
 def _check_database_server(engine: Engine, url: str) -> dict[str, str]:

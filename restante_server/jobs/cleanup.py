@@ -96,6 +96,15 @@ _DUE = DueQuery(
 
 def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResult:
     """Delete one bounded batch from each table, shrink a SQLite file, and report old quarantines."""
+    try:
+        deleted = _delete_batches(job, notifications)
+    finally:  # On a full disk, the deletions may fail until the file has shrunk.
+        free_pages = release_free_pages(job.database)
+    has_more = deleted["more"] or free_pages >= BATCH_SIZE
+    return deleted | {"free_page": free_pages, "more": int(has_more)}
+
+
+def _delete_batches(job: Job, notifications: NotificationPruner) -> dict[str, int]:
     retention = timedelta(seconds=job.database.context.limits.retention_seconds)
     ages = job.database.run(_DUE.load_ages)
     deleted: dict[str, int] = {}
@@ -119,7 +128,6 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     if ages.get(inbox.LeaseLapse.report_at, timedelta.min) >= timedelta(0):
         job.database.run(report_overdue_quarantines)
     deleted["node"] = job.database.run(prune_nodes)
-    deleted["free_page"] = release_free_pages(job.database)
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
         or assignments >= PRUNE_BATCH_SIZE

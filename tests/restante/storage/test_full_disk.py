@@ -40,5 +40,5 @@ def _refused(database: TestDatabase, code: int) -> None:
 
     with pytest.raises(Overloaded):
         database.run(write)
-    assert len(tries) == 1
+    assert len(tries) == (2 if database.dialect == "sqlite" else 1)  # A checkpoint can make room.
     assert database.run(lambda s: s.connection().exec_driver_sql("SELECT 1").scalar()) == 1

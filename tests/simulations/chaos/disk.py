@@ -32,10 +32,10 @@ def begin_again_with_mounts() -> None:
 
 
 @contextmanager
-def small(folder: Path) -> Iterator[None]:
-    """Mount an empty file system of SMALL_MIB at this folder. Its files stay there afterwards."""
+def small(folder: Path, size_mib: int = SMALL_MIB) -> Iterator[None]:
+    """Mount an empty file system at this folder. Its files stay there afterwards."""
     folder.mkdir(parents=True)
-    options = f"size={SMALL_MIB}m,mode=700"
+    options = f"size={size_mib}m,mode=700"
     run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", folder], failing="mounting a small tmpfs")
     try:
         yield
