@@ -160,8 +160,7 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     configure_logging(settings.log_format)
     check_environment()
     workers = _count_workers(settings, workers)
-    if settings.embedded:
-        _wait_for_disk_space(settings)
+    _wait_for_disk_space(settings)
     require_writable(settings.instance)
     banner_data: dict[str, Any] = {"url": settings.public_url}
     text = f"Restante is running at {settings.public_url}"
@@ -225,6 +224,8 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
 
 def _wait_for_disk_space(settings: Settings) -> None:
     """On a full disk, shrink the SQLite file. If that is impossible, wait until space returns."""
+    if not settings.embedded:
+        return
     file, has_warned = settings.database_file, False
     while file.exists() and not has_free_space(file.parent, START_BYTES):
         if has_warned:

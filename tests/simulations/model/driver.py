@@ -279,7 +279,7 @@ class Driver:
         }
 
     def explain(self, agent: str) -> dict[str, str]:
-        """Read the receipts of an inbox, and check them against a claim that is rolled back."""
+        """Read the receipts of an inbox, and check them against claims that are rolled back."""
         self.run_timers(agent)
         stored, _ = self.database.run(self.load_events)
         reasons = {
@@ -290,11 +290,15 @@ class Driver:
             if row.recipient_id == self.ids[agent]
         }
         free = {name for name, reason in reasons.items() if reason == "agent"}
+        taken: set[str] = set()
         with closing(self.database.new_session(delivery=True)) as session:
-            take = partial(
-                claim, session, self.agents[agent], self._build_options(Claim(), limit=100)
-            )
-            taken = {self._get_name(orjson.loads(event)["event_id"]) for event in take().events}
+            options, is_held_back = self._build_options(Claim(), limit=100), True
+            take = partial(claim, session, self.agents[agent], options)
+            while is_held_back:  # Each idle worker takes one of the events that must run apart.
+                options.consumer = f"idle-{len(taken)}"
+                result = take()
+                taken |= {self._get_name(orjson.loads(e)["event_id"]) for e in result.events}
+                is_held_back = result.is_held_back
             has_reached_limit = bool(taken and take().reason)
         assert taken == free or (taken < free and has_reached_limit), (
             f"A claim took {taken} of {free}."

@@ -48,6 +48,7 @@ SEQUENCES = {
         ("publish", "cy", Message("e3")),
         ("claim", "ann", Claim(limit=2)),
         ("claim", "ann", Claim()),
+        ("explain", "ann"),
         ("settle", "ann", Settle("ack", "e0@ann", 2)),
         ("claim", "ann", Claim(limit=2)),
     ],

@@ -32,6 +32,7 @@ class ModelEvent:
         rerouted: The event is quarantined, and another candidate has its assignment.
         subject: For a delivery report, the event that it is about.
         lapses: The generations of the lapses whose attempts can be returned, by claim ID.
+        is_restored: A restore has ended its last lease, which leaves no lapse.
         returned: The attempts that were returned without a new lease.
         runs: The runs since the last redrive, without those that were released or stopped.
         is_overtaken: Another event of its ordering key was claimed after its own last claim.
@@ -70,6 +71,7 @@ class ModelEvent:
     claim_id: str | None = None
     resumable: bool = False
     lapses: dict[str | None, int] = field(default_factory=dict)
+    is_restored: bool = False
     returned: int = 0
     runs: int = 0
     is_overtaken: bool = False
@@ -266,7 +268,8 @@ class Events:
     def end_due_leases(self, claimed: Iterable[ModelEvent]) -> None:
         for event in claimed:
             if self.has_passed(event.until):
-                event.lapses[event.claim_id] = event.generation
+                if not event.is_restored:
+                    event.lapses[event.claim_id] = event.generation
                 self.end_lease(event, "timeout")
         self.follow_changes()
 

@@ -219,6 +219,7 @@ class Inboxes(Events):
         self, event: ModelEvent, claim_id: str | None, seconds: int, *, resumable: bool
     ) -> None:
         event.claim_id, event.resumable, event.report = claim_id, resumable, None
+        event.is_restored = False
         for other in self.events.values():
             if event.key and other.key is event.key:
                 other.is_overtaken = other is not event

@@ -144,6 +144,7 @@ class ReferenceModel(Coordination):
                 event.generation += RESTORE_SKIP
             if event.status == "claimed":
                 event.until, event.claim_id, event.resumable = self.now, None, False
+                event.is_restored = True
         self.pass_time(TICK)
 
     # Settings and measurements
