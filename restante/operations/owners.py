@@ -12,7 +12,7 @@ from restante.errors import RestanteError
 
 def check_owner(database_file: Path) -> None:
     """Raise RestanteError if another user owns a SQLite file or its folder, which this user needs."""
-    for path in (database_file.parent, database_file):
+    for path in filter(os.path.exists, (database_file.parent, database_file)):
         if not os.access(path, os.R_OK | os.W_OK) and (advice := describe_owner(path)):
             raise RestanteError(f"Cannot use the database {database_file}.{advice}")
 

@@ -40,6 +40,7 @@ class EncryptedColumn:
 
     Attributes:
         context: Returns a row's associated data, which is its non-secret id.
+        owner: Returns the public id of the object that a row belongs to, for messages.
         contents: A plural noun for the values, for messages.
         remedy: A sentence that says how to replace a value that cannot be decrypted.
     """
@@ -48,6 +49,7 @@ class EncryptedColumn:
     key: QueryableAttribute[Any]
     purpose: Callable[[Any], str]
     context: Callable[[Any], str]
+    owner: Callable[[Any], str]
     contents: str
     remedy: str
 
@@ -61,6 +63,7 @@ ENCRYPTED_COLUMNS = (
         ServerKey.kid,
         purpose=lambda row: server_keys.encryption_purpose(row.purpose),
         context=lambda row: str(row.kid),
+        owner=lambda row: str(row.kid),
         contents="server keys",
         remedy="Replace each key with `restante keys rotate --emergency KID`.",
     ),
@@ -69,6 +72,7 @@ ENCRYPTED_COLUMNS = (
         OidcTransaction.state_hash,
         purpose=lambda _: oidc_state.LOGIN_ENCRYPTION_PURPOSE,
         context=lambda row: row.state_hash.hex(),
+        owner=lambda row: row.state_hash.hex(),
         contents="unfinished logins",
         remedy="Those members must sign in again.",
     ),
@@ -77,6 +81,7 @@ ENCRYPTED_COLUMNS = (
         CallbackSecret.secret_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: callback_secrets.encryption_context(row.secret_id),
+        owner=lambda row: encode_id(Prefix.CALLBACK, row.callback_id),
         contents="callback secrets",
         remedy="Register each callback again, with its secret.",
     ),
@@ -85,6 +90,7 @@ ENCRYPTED_COLUMNS = (
         Callback.callback_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: encode_id(Prefix.CALLBACK, row.callback_id),
+        owner=lambda row: encode_id(Prefix.CALLBACK, row.callback_id),
         contents="callback headers",
         remedy="Register each callback again, with its headers.",
     ),
@@ -93,6 +99,7 @@ ENCRYPTED_COLUMNS = (
         SourceSecret.secret_id,
         purpose=lambda _: source_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: source_secrets.encryption_context(row.secret_id),
+        owner=lambda row: encode_id(Prefix.SOURCE, row.source_id),
         contents="source secrets",
         remedy="Set each source's secret again with `restante source set-secret`.",
     ),
@@ -101,6 +108,7 @@ ENCRYPTED_COLUMNS = (
         MemberChannel.member_id,
         purpose=lambda _: channels.ENCRYPTION_PURPOSE,
         context=lambda row: row.member_id.hex(),
+        owner=lambda row: encode_id(Prefix.MEMBER, row.member_id),
         contents="notification URLs",
         remedy="Those members must save their URL again.",
     ),
@@ -167,7 +175,7 @@ def reencrypt_batch(
 def list_undecryptable(
     session: Session, secret_keys: Sequence[str]
 ) -> dict[EncryptedColumn, list[Any]]:
-    """Return the primary keys of the rows that none of the keys decrypts, for each such column."""
+    """Return the rows that none of the keys decrypts, for each such column."""
     get_encryptor = cache(partial(Encryptor, secret_keys))
 
     def is_decryptable(target: EncryptedColumn, row: Any) -> bool:
@@ -185,7 +193,7 @@ def list_undecryptable(
         query = select(target.column.table).where(target.column.is_not(None)).order_by(target.key)
         rows = [row for row in session.execute(query) if not is_decryptable(target, row)]
         if rows:
-            found[target] = [getattr(row, target.key.name) for row in rows]
+            found[target] = rows
     return found
 
 
@@ -193,10 +201,11 @@ def list_decryption_warnings(session: Session, secret_keys: Sequence[str]) -> di
     """Return a warning for each kind of value that the keys cannot decrypt, by its `contents`."""
     return {
         target.contents: (
-            f"Some {target.contents} ({len(keys)} in total) were encrypted with a different key. "
-            f"Put that key in RESTANTE_SECRET_KEY_PREVIOUS, or replace them. {target.remedy}"
+            f"Some {target.contents} ({len(rows)} in total) were encrypted with a different key, "
+            f"such as that of {target.owner(rows[0])}. Put that key in "
+            f"RESTANTE_SECRET_KEY_PREVIOUS, or replace them. {target.remedy}"
         )
-        for target, keys in list_undecryptable(session, secret_keys).items()
+        for target, rows in list_undecryptable(session, secret_keys).items()
     }
 
 
@@ -212,7 +221,8 @@ def reset_secrets(
     """
     server_keys.lock_keys(session)
     lost = list_undecryptable(session, secret_keys)
-    for target, keys in lost.items():
+    for target, rows in lost.items():
+        keys = [getattr(row, target.key.name) for row in rows]
         for start in range(0, len(keys), BATCH_SIZE):
             batch = keys[start : start + BATCH_SIZE]
             if target.column is Callback.headers_encrypted:  # The row is the callback itself.
@@ -221,7 +231,7 @@ def reset_secrets(
                 session.execute(delete(target.column.table).where(target.key.in_(batch)))
     token_keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)
     token_keys.get_active_key(session, database_now(session))
-    counts = {target: len(keys) for target, keys in lost.items()}
+    counts = {target: len(rows) for target, rows in lost.items()}
     deleted = ", ".join(f"{target.contents}: {count}" for target, count in counts.items())
     record(session, None, audit, Action.SECRETS_RESET, reason=f"deleted {deleted}")
     return counts

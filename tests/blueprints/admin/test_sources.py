@@ -164,10 +164,10 @@ def test_secrets_survive_a_change_of_the_secret_key(world: World, database: Test
     old = create_sender(world)
     (column,) = (c for c in ENCRYPTED_COLUMNS if c.column is SourceSecret.secret_encrypted)
     with open_world(database.url, {"secret_key": NEW_KEY}, populate=False) as restarted:
-        (finding,) = doctor.check_source_secrets(restarted.state.settings, database)
+        (finding,) = doctor.check_stored_secrets(restarted.state.settings, database)
         assert (finding.subject, old.source_id in finding.message) == ("source_secrets", True)
         database.run(lambda s: reencrypt_batch(s, column, secret_keys=[NEW_KEY, SECRET_KEY]))
-        assert list(doctor.check_source_secrets(restarted.state.settings, database)) == []
+        assert list(doctor.check_stored_secrets(restarted.state.settings, database)) == []
         sender = SourceSender(restarted, old.admin, old.source_id, "github")
         assert sender.deliver(build_body()) == "accepted"
     # The first application has lost the key now. Setting the secret again repairs the source.

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from restante.operations.instance_dir import InstanceError, require_writable
+from restante.operations.owners import check_owner
 from restante_server.cli.main import main
 from restante_server.config import SettingsError
 from restante_server.run_dir import run_folder
@@ -37,6 +39,16 @@ def test_database_file_of_root_is_named(tmp_path: Path, monkeypatch: pytest.Monk
     variables = {"RESTANTE_INSTANCE": str(tmp_path), "RESTANTE_SECRET_KEY": SECRET_KEY}
     result = CliRunner().invoke(main, ["tenant", "list"], env=variables)
     assert f"{file} belongs to root" in result.output
+
+
+def test_new_database_may_be_in_a_shared_folder_of_root(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The container image has such a folder, for a user who is only in its group."""
+    give_to_root(monkeypatch, tmp_path)
+    monkeypatch.setattr(os, "access", lambda path, _mode: Path(path).exists())
+    check_owner(tmp_path / "restante.db")
+    check_owner(tmp_path / "instance/restante.db")
 
 
 def test_runtime_folder_of_root_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
