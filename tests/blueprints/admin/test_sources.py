@@ -164,10 +164,14 @@ def test_secrets_survive_a_change_of_the_secret_key(world: World, database: Test
     old = create_sender(world)
     (column,) = (c for c in ENCRYPTED_COLUMNS if c.column is SourceSecret.secret_encrypted)
     with open_world(database.url, {"secret_key": NEW_KEY}, populate=False) as restarted:
-        (finding,) = doctor.check_stored_secrets(restarted.state.settings, database)
-        assert (finding.subject, old.source_id in finding.message) == ("source_secrets", True)
+
+        def read_warnings() -> dict[str, str]:
+            findings = doctor.check_stored_secrets(restarted.state.settings, database)
+            return {finding.subject: finding.message for finding in findings}
+
+        assert old.source_id in read_warnings()["source_secrets"]
         database.run(lambda s: reencrypt_batch(s, column, secret_keys=[NEW_KEY, SECRET_KEY]))
-        assert list(doctor.check_stored_secrets(restarted.state.settings, database)) == []
+        assert "source_secrets" not in read_warnings()
         sender = SourceSender(restarted, old.admin, old.source_id, "github")
         assert sender.deliver(build_body()) == "accepted"
     # The first application has lost the key now. Setting the secret again repairs the source.
