@@ -572,7 +572,7 @@ class ClaimRecord(Model):
 
 
 class LeaseLapse(Model):
-    """One lease that expired, and whose attempt its holder can get back (see `events.lapses`)."""
+    """One lease that expired or ended in a crash (see `events.lapses`)."""
 
     __tablename__ = "restante_lease_lapse"
 

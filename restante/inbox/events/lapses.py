@@ -7,6 +7,9 @@ A lapse on the last attempt quarantines the event. If the claim was `resumable`,
 of that only once the quarantine has lasted: after `REPORT_DELAY`, at the event's expiry time, or
 when it is known that the worker will not resume.
 
+A failure that reports a crash is recorded as a lapse too, which nobody can resume. So the lapses say
+whether an event has ever lost a lease (see `leasing.lost_leases`).
+
 Lock an event before you change its lapses.
 """
 
@@ -20,6 +23,7 @@ from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS
+from restante.inbox.events.failures import NO_RESPONSE
 from restante.inbox.events.timeline import TimelineKind
 from restante.lifecycle import EventRow
 from restante.models.inbox import EventHistory, LeaseLapse
@@ -33,6 +37,9 @@ MAX_RETURNED_ATTEMPTS = 1_000
 
 Two closed laptops that each wake every half hour take an event from each other 672 times a week.
 """
+CRASH_CODES = ("consumer_lost", NO_RESPONSE.code, "callback_502")
+"""The errors of a restarted worker, a callback's lost connection, and a proxy in front of that."""
+_NO_CLAIM = bytes(16)
 
 
 class Lapse(NamedTuple):
@@ -71,6 +78,15 @@ def add_lapses(session: Session, events: Iterable[tuple[EventRow, bool]], now: d
         if can_resume(row)
     ]
     insert_many(session, LeaseLapse, values)
+
+
+def add_crashes(session: Session, events: Iterable[EventRow], now: datetime) -> None:
+    """Record that claimed events have failed with one of the `CRASH_CODES`."""
+    values = [
+        Lapse(row.event_id, row.claim_generation, row.recipient_id, _NO_CLAIM, now, now, None)
+        for row in events
+    ]
+    insert_many(session, LeaseLapse, [lapse._asdict() for lapse in values])
 
 
 def list_lapses(session: Session, recipient_id: bytes, claim_ref: bytes) -> list[Lapse]:

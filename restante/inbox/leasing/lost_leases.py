@@ -9,20 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
-from sqlalchemy import ColumnElement, func, select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.events import failures, indexes
+from restante.inbox.events import indexes
 from restante.inbox.events.rows import IS_LISTED, select_by_pk
 from restante.inbox.leasing.claim_order import Peek, build_peek
 from restante.inbox.leasing.live_claims import claimed_by
 from restante.lifecycle import EventRow
-from restante.models.inbox import EventFailure, InboxEvent, LeaseEntry, LeaseLapse
-
-CRASH_CODES = ("consumer_lost", failures.NO_RESPONSE.code, "callback_502")
-"""The errors of a restarted worker, a callback's lost connection, and a proxy in front of that."""
+from restante.models.inbox import InboxEvent, LeaseEntry, LeaseLapse
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,15 +97,14 @@ def _load_attempts_left(session: Session, recipient_id: bytes, consumer: str) ->
     return {max(count, 0) for count in session.scalars(query)}
 
 
-def _has_row(*conditions: ColumnElement[Any]) -> ColumnElement[bool]:
-    # MariaDB can turn EXISTS into a subquery that it runs once, over the whole table.
-    return select(func.count()).where(*conditions).correlate(InboxEvent).scalar_subquery() > 0
-
-
-# A lapse does not replace an earlier error, so it has its own condition. A resumption undoes it.
-_HAS_LOST_LEASE = _has_row(
-    LeaseLapse.event_id == InboxEvent.event_id, ~LeaseLapse.returned
-) | _has_row(EventFailure.event_id == InboxEvent.event_id, EventFailure.code.in_(CRASH_CODES))
+# MariaDB can turn EXISTS into a subquery that it runs once, over the whole table.
+_HAS_LOST_LEASE = (
+    select(func.count())
+    .where(LeaseLapse.event_id == InboxEvent.event_id, ~LeaseLapse.returned)
+    .correlate(InboxEvent)
+    .scalar_subquery()
+    > 0
+)
 _ATTEMPTS_LEFT = InboxEvent.max_attempts - InboxEvent.attempts
 _LIST_LOST = select_by_pk(InboxEvent.sequence_number).where(*IS_LISTED, _HAS_LOST_LEASE)
 _IS_NOT_LOST = (InboxEvent.attempts == 0) | ~_HAS_LOST_LEASE

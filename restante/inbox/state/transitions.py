@@ -510,6 +510,9 @@ def _update_lapses(session: Session, changes: Sequence[Change], now: datetime) -
     """Record lapsed leases, and close those of events that leave quarantine in another way."""
     if lapsed := [c for c in changes if c.trigger is Trigger.LEASE_END]:
         lapses.add_lapses(session, [(c.row, c.is_reported_later) for c in lapsed], now)
+    failed = [c for c in changes if c.trigger is Trigger.FAIL and c.failure is not None]
+    if crashed := [c.row for c in failed if not_null(c.failure).code in lapses.CRASH_CODES]:
+        lapses.add_crashes(session, crashed, now)
     if left := [c for c in changes if c.row.state == State.QUARANTINED]:
         # A redrive resets the attempts, so none is left to return.
         lapses.delete_lapses(

@@ -113,6 +113,14 @@ def test_ordinary_failure_does_not_hide_a_later_lost_lease(inbox: AgentInbox) ->
     assert take_ids(inbox) == ids[:1]
 
 
+def test_ordinary_failure_does_not_hide_an_earlier_crash(inbox: AgentInbox) -> None:
+    ids = publish(inbox, 2, max_attempts=3)
+    release_after_restart(inbox, inbox.take())
+    for event in inbox.take():
+        inbox.fail(event)
+    assert take_ids(inbox) == ids[:1]
+
+
 def test_release_does_not_hide_an_earlier_lost_lease(inbox: AgentInbox) -> None:
     ids = publish_lost(inbox, 2)
     for event in [inbox.take_one(consumer=name) for name in ("first", "second")]:
