@@ -349,6 +349,12 @@ function readConnection(options) {
   for (const name of required) settings[name] ??= platform.environment()[VARIABLES[name]];
   const missingSettings = required.filter((name) => !settings[name]);
   const { baseUrl, clientId, clientSecret } = settings;
+  // Later errors would quote it.
+  if (String(clientId).startsWith("rst_")) {
+    throw new errors.ConfigurationError(
+      "The client ID (RESTANTE_CLIENT_ID) is a client secret. An ID starts with agt_ or svc_.",
+    );
+  }
   return { baseUrl: baseUrl ? parseBaseUrl(baseUrl) : null, clientId, clientSecret, missingSettings };
 }
 

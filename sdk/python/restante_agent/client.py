@@ -174,6 +174,11 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
         if client_secret is None and (own_id is None or client_id in (None, own_id)):
             client_secret = os.environ.get("RESTANTE_CLIENT_SECRET") or None
         client_id = own_id if client_id is None else client_id
+        if str(client_id).startswith("rst_"):  # Later errors would quote it.
+            raise ConfigurationError(
+                "The client ID (RESTANTE_CLIENT_ID) is a client secret. An ID starts with agt_ or"
+                " svc_, and comes before the secret in the arguments."
+            )
         credentials: ClientCredentials | LoginCredentials | MissingCredentials
         if client_secret is None:
             try:

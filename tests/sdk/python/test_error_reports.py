@@ -18,6 +18,8 @@ from types import SimpleNamespace
 import httpx2
 import pytest
 import sentry_sdk
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
 
 from restante_agent import AsyncClient, Client
 from restante_agent.auth.encryption import Keychain
@@ -26,6 +28,7 @@ from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.callbacks import Receiver, Verifier, make_key_fetcher
 from restante_agent.cli.main import main
 from restante_agent.errors import ConfigurationError, RestanteError
+from restante_agent.outbox import enqueue
 from restante_agent.outbox.database import Database
 from restante_agent.protocol.transport import Transport
 from restante_agent.runner.forges.forge import post_comment
@@ -209,6 +212,12 @@ MISTAKES: dict[str, Callable[[], object]] = {
     "URL with a path": lambda: Client("https://inbox.example/path", AGENT_ID, MARKER),
     "URL with a password": lambda: Client(f"https://user:{MARKER}@inbox.example", AGENT_ID, "x"),
     "secret with a line break": lambda: AsyncClient("http://localhost", AGENT_ID, f"{MARKER}\n"),
+    "secret in place of the ID": lambda: Client("http://localhost", f"rst_{MARKER}").claim(),
+    "secret and ID swapped": lambda: Client("http://localhost", f"rst_{MARKER}", AGENT_ID).claim(),
+    "URL in place of a connection": lambda: enqueue(f"mysql://user:{MARKER}@host/shop", "a", {}),
+    "no database for a session": lambda: enqueue(
+        Session(create_engine(f"mysql+pymysql://user:{MARKER}@{CLOSED_PORT}/shop")), "a", {}
+    ),
     "unknown option": lambda: Client(client_secret=MARKER, time_out=1),
     "invalid proxy": lambda: Client(proxy=f"http://user:{MARKER}@proxy:port"),
     "invalid proxy for keys": lambda: make_key_fetcher("http://localhost", proxy=f"{MARKER}@:"),

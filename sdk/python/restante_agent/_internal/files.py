@@ -62,8 +62,8 @@ def read_private(path: Path) -> bytes | None:
             raise ConfigurationError(f"{path} is not a regular file. Delete it and log in again.")
         if belongs_to_another_user(info):
             raise ConfigurationError(
-                f"{path} belongs to {get_user_name(info.st_uid)}. Run the command as that user, or"
-                " delete the file and log in again."
+                f"{path} belongs to {get_user_name(info.st_uid)}. Run the command as that user,"
+                " without sudo, or choose another directory with --state-dir."
             )
         if _POSIX and info.st_mode & 0o077:
             raise ConfigurationError(

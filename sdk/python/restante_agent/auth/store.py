@@ -114,7 +114,7 @@ class SavedLogin:
         if self.ca_file:
             command += ["--ca-file", self.ca_file]
         if self._base:
-            command += ["--state-dir", str(self._base.absolute())]
+            command += ["--state-dir", str(Path(self._base).absolute())]
         return (
             f"The login of {self.describe()} is no longer valid. It has expired or was revoked, or"
             f" the agent lost its access. Log in again with `{shlex.join(command)}`."
@@ -315,6 +315,18 @@ def _describe_all(logins: Sequence[SavedLogin]) -> str:
     return ", ".join(login.describe() for login in logins)
 
 
+def _check_access(root: Path) -> None:
+    """Raise ConfigurationError if a folder of another user may hide a login."""
+    with check_state_directory(root):
+        for path in (root, *root.glob("agt_*")):
+            if (
+                os.path.lexists(path)
+                and not os.access(path, os.R_OK)
+                and (advice := describe_owner(path))
+            ):
+                raise ConfigurationError(f"The saved logins cannot be read.{advice}")
+
+
 def find_login(url: str | None, client_id: str | None, *, base: Path | None = None) -> SavedLogin:
     """Return the login that ``restante-agent login`` stored for a server and an agent.
 
@@ -338,6 +350,7 @@ def find_login(url: str | None, client_id: str | None, *, base: Path | None = No
         return login
     if ended := list_logins(server, agent, base=base, ended=True):
         raise LoginExpired("invalid_grant", " ".join(login.describe_end() for login in ended))
+    _check_access(state_root(base))
     if others := list_logins(None, None, base=base):
         advice = f"The saved logins are: {_describe_all(others)}. To add one, run"
     else:

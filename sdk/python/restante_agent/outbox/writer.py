@@ -14,6 +14,7 @@ from typing import Any, Unpack
 
 from restante_agent import _json
 from restante_agent._internal.handler_context import get_handler_context
+from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.client import run_blocking
 from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
 from restante_agent.outbox.schema import MAX_KEY_LENGTH, OUTBOX
@@ -35,6 +36,7 @@ _AGENT_NAME = re.compile(r"[a-z][\w-]*")
 _ASYNC_PACKAGES = frozenset({"aiomysql", "aiosqlite", "asyncmy", "asyncpg"})
 
 
+@hide_locals
 def enqueue(
     connection: Any,
     publication: PublicationLike | str | bytes | Sequence[str] | None = None,
@@ -86,6 +88,7 @@ def enqueue(
     return key
 
 
+@hide_locals
 async def enqueue_async(
     connection: Any,
     publication: PublicationLike | str | bytes | Sequence[str] | None = None,

@@ -57,6 +57,7 @@ const failWithRequest = (_url, init) => Promise.reject(Object.assign(new Error("
 const mistakes = [
   () => new Client({ ...local, clientSecret: `${marker}\n` }),
   () => new Client({ ...local, timeOut: 1 }),
+  () => new Client({ ...local, clientId: `rst_${marker}`, clientSecret: clientId }).claim(),
   () => new Client({ ...local, baseUrl: `https://user:${marker}@inbox.example` }),
   () => new Client({ ...remote, proxy: `http://user:${marker}@proxy:port` }),
   () => new Client({ ...remote, proxy: urls[0].replace("//", `//user:${marker}@`) }).publish("reviewer", {}),

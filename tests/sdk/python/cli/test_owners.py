@@ -89,6 +89,18 @@ def test_listener_stops_before_it_claims(home: Path, monkeypatch: pytest.MonkeyP
     assert_names_owner_and_remedy(message, directory / "installation", directory)
 
 
+def test_command_names_the_folder_that_may_hide_a_login(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    give_to_root(monkeypatch, directory := state_directory(URL, AGENT))
+    assert_names_owner_and_remedy(run_failing("stats"), directory)
+
+
+def test_state_directory_may_be_a_string(home: Path) -> None:
+    login = SavedLogin(URL, AGENT, environ={}, base=str(home))  # type: ignore[arg-type]  # People pass strings.
+    assert f"--state-dir {home}" in login.describe_end()
+
+
 def test_saved_login_of_root_is_named(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     login = SavedLogin(URL, AGENT, environ={})
     login.begin(StoredTokens("rstr_1", AGENT), use_keychain=False)
