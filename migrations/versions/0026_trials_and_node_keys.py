@@ -1,4 +1,4 @@
-"""Mark a restored backup that is only being tried, and record which keys each process has."""
+"""Mark a restored backup that is only being tried, and record which key each process has."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ EPOCHS, NODES = "restante_database_epoch", "restante_node"
 
 def upgrade() -> None:
     op.add_column(EPOCHS, sa.Column("is_trial", sa.Boolean, nullable=False, server_default="0"))
-    op.add_column(NODES, sa.Column("secret_key_ids", sa.String(64)))
+    op.add_column(NODES, sa.Column("secret_key_id", sa.String(64)))
 
 
 def downgrade() -> None:
-    op.drop_column(NODES, "secret_key_ids")
+    op.drop_column(NODES, "secret_key_id")
     op.drop_column(EPOCHS, "is_trial")

@@ -74,6 +74,13 @@ class ChallengeResult:
     detail: str | None = None
 
 
+NO_SECRET = ChallengeResult(
+    ChallengeFailure.SIGNATURE,
+    detail="The callback has no secret, because the server's secret key was reset. Register the "
+    "callback again, with its secret and any headers.",
+)
+
+
 def new_challenge(
     callback_id: bytes,
     *,

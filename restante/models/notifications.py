@@ -62,8 +62,8 @@ class Node(Model):
 
     node_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     seen_at: Mapped[datetime]
-    secret_key_ids: Mapped[str | None] = mapped_column(String(64))
-    """The IDs of the process's secret keys, separated by spaces. An ID does not reveal its key."""
+    secret_key_id: Mapped[str | None] = mapped_column(String(64))
+    """The ID of the process's current secret key, which does not reveal the key."""
 
 
 class SubscribeTicket(Model):

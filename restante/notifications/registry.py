@@ -93,8 +93,8 @@ def record_heartbeat(session: Session, node_id: bytes, *, count: bool = True) ->
     changed = change_rows(session, update(Node).where(Node.node_id == node_id).values(seen_at=now))
     if not changed:
         schedule = context(session).key_schedule
-        key_ids = None if schedule is None else " ".join(map(_identify_key, schedule.secret_keys))
-        session.execute(insert(Node).values(node_id=node_id, seen_at=now, secret_key_ids=key_ids))
+        key_id = None if schedule is None else _identify_key(schedule.secret_keys[0])
+        session.execute(insert(Node).values(node_id=node_id, seen_at=now, secret_key_id=key_id))
         return None
     query = select(func.count()).select_from(OpenStream).where(OpenStream.node_id == node_id)
     return session.execute(query).scalar_one() if count else 0
@@ -117,12 +117,12 @@ def count_live_nodes(session: Session) -> int:
     return len(load_heartbeats(session))
 
 
-def load_heartbeats(session: Session, *, lacking_key: str | None = None) -> dict[bytes, datetime]:
-    """Return the last heartbeat of each live node, or of those known to lack a secret key."""
+def load_heartbeats(session: Session, *, without_key: str | None = None) -> dict[bytes, datetime]:
+    """Return the last heartbeat of each live node, or only of those with another current key."""
     query = select(Node.node_id, Node.seen_at)
     query = query.where(Node.seen_at > database_now(session) - NODE_TIMEOUT)
-    if lacking_key is not None:
-        query = query.where(~Node.secret_key_ids.contains(_identify_key(lacking_key)))
+    if without_key is not None:
+        query = query.where(Node.secret_key_id != _identify_key(without_key))
     return {row.node_id: row.seen_at for row in session.execute(query)}
 
 

@@ -119,6 +119,11 @@ def check_seen(folder: Path, database_url: str, present: Epoch) -> None:
         )
 
 
+def has_seen(folder: Path, database_url: str) -> bool:
+    """Return whether this installation has ever served the database at this URL."""
+    return _seen_file(folder, database_url).exists()
+
+
 def save_seen(folder: Path, database_url: str, present: Epoch) -> None:
     """Save the database's current epoch in the instance folder."""
     file = _seen_file(folder, database_url)

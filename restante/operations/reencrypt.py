@@ -19,6 +19,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth import server_keys
 from restante.callbacks import secrets as callback_secrets
+from restante.callbacks.registration.approval import pause_without_secret
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.ids import Prefix, encode_id
 from restante.member_notifications import channels
@@ -214,7 +215,7 @@ def reset_secrets(
 ) -> dict[EncryptedColumn, int]:
     """Delete every value that the keys cannot decrypt, and create a new token key.
 
-    No server may be running.
+    No server may be running. A callback that loses its secret is paused.
 
     Returns:
         The number of deleted values in each column that had any.
@@ -229,6 +230,10 @@ def reset_secrets(
                 callback_secrets.delete_headers(session, batch)
             else:
                 session.execute(delete(target.column.table).where(target.key.in_(batch)))
+    secrets = [
+        row for target in lost if target.key is CallbackSecret.secret_id for row in lost[target]
+    ]
+    pause_without_secret(session, {row.callback_id for row in secrets})
     token_keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)
     token_keys.get_active_key(session, database_now(session))
     counts = {target: len(rows) for target, rows in lost.items()}

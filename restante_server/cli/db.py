@@ -11,11 +11,14 @@ from typing import Any, BinaryIO
 
 import click
 from pydantic import SecretStr
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
 from restante.audit.verify import VerificationProgress
+from restante.errors import Overloaded
+from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, epochs, instance_dir, restore, sqlite_files
 from restante.operations.copy import CopyError
 from restante.operations.epochs import RestoreLog
@@ -30,7 +33,7 @@ from restante_server.cli.audit import describe_verification, verify_audit_log
 from restante_server.cli.base import Group, clean_up_when_stopped, confirm_destruction
 from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.progress import Progress
-from restante_server.cli.running_servers import require_idle, require_no_server
+from restante_server.cli.running_servers import require_no_server
 from restante_server.cli.transactions import (
     COMMAND_READ_TIMEOUT_SECONDS,
     check_installed_key,
@@ -100,9 +103,9 @@ def db_backup(file: Path) -> None:
         tenants = sqlite_files.back_up(database_file, file, url)
     print_result(
         {"database": str(database_file), "backup": str(file.resolve()), "tenants": tenants},
-        f"Backed up {database_file} to {file}.\nTenants: {_format_names(tenants)}.\nA restore also "
-        "needs the secret key. Keep a copy of RESTANTE_SECRET_KEY, or if that is not set, of "
-        f"{get_key_file(settings)}.",
+        f"Backed up {database_file} to {file}.",
+        f"Tenants: {_format_names(tenants)}.",
+        _describe_backup_key(settings),
     )
 
 
@@ -188,8 +191,8 @@ def db_restored(*, trial: bool) -> None:
     require_database(settings)
     warn_if_default_database(settings)
     check_installed_key(settings)
-    if trial:  # The settings may still name the real database.
-        require_no_server(settings)
+    if trial:
+        _require_copy(settings)
     elif settings.embedded:
         instance_dir.lock_for_serving(settings.database_file)  # Held until the command exits.
     result, effects = _recover(settings, is_trial=trial)
@@ -233,7 +236,7 @@ def db_copy(url: str) -> None:
 
         epoch, activity, contents = source.run(copy_tables)
         progress.start_step("Checking that the source is unchanged")
-        require_idle(source, "source database")
+        _require_idle(source, "source")
         if source.run(copy.checksum_activity) != activity:
             raise CopyError(
                 "The source database changed during the copy, so the copy is incomplete. Stop all "
@@ -290,7 +293,7 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
         else:
             # Read all tables from one snapshot, however long the copy takes.
             database = Database(engine.execution_options(isolation_level="REPEATABLE READ"))
-        require_idle(database, f"{label} database")
+        _require_idle(database, label)
         yield database
 
 
@@ -321,6 +324,31 @@ def _load_sqlite_settings() -> Settings:
     return settings
 
 
+def _require_copy(settings: Settings) -> None:
+    """Fail if the settings seem to name the real database, which a trial would silence."""
+    with open_without_key(settings) as database:
+        is_trial = database.run(epochs.is_trial)
+    if not is_trial and epochs.has_seen(settings.instance, settings.database_url):
+        raise click.ClickException(
+            f"A server with the folder {settings.instance} has used "
+            f"{settings.redacted_database_url}, so that database may be the real one. For a trial, "
+            "restore the backup to another database, and run this command in an empty folder."
+        )
+    require_no_server(settings)
+
+
+def _describe_backup_key(settings: Settings) -> str:
+    """Say which key a restore will need."""
+    try:
+        check_installed_key(settings)
+    except SecretKeyError:
+        return "A restore also needs the server's secret key, which this shell does not have."
+    except (Overloaded, DBAPIError):  # The backup has succeeded, so a busy database is no error.
+        return "A restore also needs the server's secret key."
+    place = "RESTANTE_SECRET_KEY" if settings.secret_keys else get_key_file(settings)
+    return f"A restore also needs the secret key. Keep a copy of {place}."
+
+
 def _read_saved_key(key_file: BinaryIO) -> str:
     key = key_file.read(MAX_KEY_FILE_BYTES).decode("utf-8-sig", "replace").strip()
     if not key or not key.isprintable():
@@ -334,7 +362,7 @@ def _check_backup_key(copy_settings: Settings, saved_key: str | None) -> None:
         try:
             check_installed_key(copy_settings)
         except SecretKeyError as error:
-            message = f"{error.detail}\nTo restore the key with the backup, pass it as --key-file."
+            message = f"Pass the backup's secret key as --key-file.\n{error.detail}"
             raise SecretKeyError(message) from None
         return
     alone = copy_settings.model_copy(update={"secret_key_previous": SecretStr("")})
@@ -428,6 +456,15 @@ def _database_identity(settings: Settings) -> Any:
     if settings.embedded:
         return settings.database_file.resolve()
     return parse_database_url(settings.database_url).location
+
+
+def _require_idle(database: Database, label: str) -> None:
+    if nodes := database.run(count_live_nodes):
+        raise CopyError(
+            f"The {label} database is in use (running processes: {nodes}). Stop every `restante "
+            "serve` and `restante maintain` first. If a process was killed, wait 30 seconds and "
+            "try again."
+        )
 
 
 def _require_intact_audit_log(database: Database, display: Progress) -> VerificationProgress:

@@ -31,7 +31,7 @@ from restante.storage.transaction import Database
 from restante_server.cli.base import Group, confirm_destruction
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
-from restante_server.cli.running_servers import require_no_server, require_servers_have_key
+from restante_server.cli.running_servers import require_no_server, require_same_key
 from restante_server.cli.transactions import (
     command_audit_context,
     open_without_key,
@@ -121,7 +121,7 @@ def secrets_rotate() -> None:
     settings = load_settings()
     with open_without_key(settings) as database:
         secret_keys = unlock(settings, database).secret_keys
-        require_servers_have_key(database, secret_keys[0])
+        require_same_key(database, secret_keys[0])
         with Progress("Re-encrypting", unit="values") as progress:
             columns = {
                 str(column): _reencrypt_column(database, column, secret_keys, progress)
@@ -145,6 +145,8 @@ def secrets_rotate() -> None:
         "columns": columns,
     }
     summary = f"Values re-encrypted: {reencrypted}. Values that already used the current key: {unchanged}."
+    if len(secret_keys) == 1:
+        summary = "No key was replaced, because RESTANTE_SECRET_KEY_PREVIOUS is not set."
     print_result(result, summary, *undecryptable)
     sys.exit(1 if undecryptable else 0)
 
@@ -159,7 +161,8 @@ def secrets_reset(*, yes: bool) -> None:
     device logins and passkeys stay. Stop every server first.
 
     The new key is RESTANTE_SECRET_KEY. Without that variable, SQLite uses secret.key in the
-    instance folder, which the command creates if necessary.
+    instance folder, which the command creates if necessary. If you have only a backup, see
+    docs/how-to/upgrade-and-back-up.md.
     """
     settings = load_secret_key(load_settings())
     with open_without_key(settings) as database:

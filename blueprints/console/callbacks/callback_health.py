@@ -159,7 +159,7 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
 def describe_remedy(health: Health) -> str:
     """Return what to check for a callback that is failing or has failed its challenge."""
     if health.callback.challenge_reason == "signature":
-        return (
+        return health.callback.challenge_detail or (
             "Set RESTANTE_CALLBACK_SECRET at the endpoint to the callback's secret, or register the "
             "callback again with the endpoint's secret."
         )

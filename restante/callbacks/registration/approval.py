@@ -7,9 +7,10 @@ functions run within the caller's transaction.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -26,6 +27,7 @@ from restante.callbacks.callbacks import (
     status_after,
 )
 from restante.callbacks.challenge import (
+    NO_SECRET,
     Challenge,
     ChallengeFailure,
     ChallengeResult,
@@ -100,6 +102,16 @@ def apply_challenge(hook: Callback, result: ChallengeResult, now: datetime) -> N
     elif hook.is_paused:
         hook.clear_failures()
         scheduler.end_lease(hook, now)
+
+
+def pause_without_secret(session: Session, callback_ids: Collection[bytes]) -> None:
+    """Stop the deliveries of callbacks whose secrets are lost, until they are registered again."""
+    has_ended = Callback.status.in_((CallbackStatus.REJECTED, CallbackStatus.REMOVED))
+    query = select(Callback).where(Callback.callback_id.in_(callback_ids), ~has_ended)
+    hooks, now = session.scalars(query.with_for_update()).all(), database_now(session)
+    for hook in hooks:
+        apply_challenge(hook, NO_SECRET, now)
+    session.flush()
 
 
 def audit_challenge(

@@ -22,6 +22,7 @@ from restante.audit.entries import AuditContext
 from restante.callbacks.callbacks import CallbackTransition, lock_callback
 from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
+    NO_SECRET,
     Challenge,
     ChallengeFailure,
     ChallengeResult,
@@ -230,6 +231,8 @@ class Challenger:
         self, tenant_id: bytes, challenge: Challenge, *, keep_alive: bool = False
     ) -> ChallengeResult:
         """Send a challenge and check the response. `keep_alive` shares the deliveries' connections."""
+        if not challenge.secrets:
+            return NO_SECRET
         is_named = self.policy.is_explicitly_allowed(parse_url(challenge.url), Purpose.CALLBACK)
         try:
             response = self.egress.send(

@@ -10,7 +10,7 @@ import pytest
 from restante.notifications.registry import count_live_nodes
 from tests.docs.pages import find_blocks
 from tests.end_to_end.acceptance.installation import open_installation
-from tests.support.serving import SECRET_KEY, RestanteProcess, environment
+from tests.support.serving import SECRET_KEY, RestanteCommand, RestanteProcess, environment
 from tests.support.waiting import wait_until
 
 NEW_KEY = "another-secret-key-for-tests-that-is-long"
@@ -38,14 +38,17 @@ def test_work_continues_after_a_reset(
         for name in ("server keys", "callback secrets", "callback headers", "source secrets"):
             assert f"Deleted {name}: 1" in output
         assert "Deleted notification URLs: 1" in output
+        requests = list(site.requests)
         served.restart()
         assert "different key" not in served.command.text("doctor")
         deployment.renew_tokens()
         deployment.publish(type="waiting")
         refusal = site.send_webhook(site.source["secret"])
         assert "source set-secret" in refusal.json["detail"]
-        path = f"A/callbacks/{site.callback_id}"
-        wait_until(lambda: deployment.agent.get(path).json["failures"], "the callback to fail")
+        page = site.sign_in(served, "admin@example.com").http.get(f"/callbacks/{site.callback_id}")
+        assert "secret key was reset" in page.text
+        served.command.text("maintain", "--once")
+        assert site.requests == requests
 
         assert site.register_callback().json["status"] == "active"
         source = served.command.json("source", "rotate-secret", "forge", "--tenant", site.tenant)
@@ -73,17 +76,19 @@ def test_reset_refuses_while_only_maintenance_runs(
         served.command.text(*read_reset_command())
 
 
-def test_rotation_refuses_until_the_server_has_the_new_key(tmp_path: Path) -> None:
+def test_rotation_refuses_unless_the_server_and_the_shell_have_the_new_key(tmp_path: Path) -> None:
     with open_installation(tmp_path) as site:
         served = site.served
         served.settings["RESTANTE_SECRET_KEY"] = NEW_KEY
         served.settings["RESTANTE_SECRET_KEY_PREVIOUS"] = SECRET_KEY
-        assert "do not have the key" in served.command.run("secrets", "rotate").stderr
+        assert "another secret key" in served.command.run("secrets", "rotate").stderr
         assert site.send_webhook(site.source["secret"]).status_code == 200
 
         assert served.stop() == 0
         served.restart()
         wait_until(lambda: served.database.run(count_live_nodes), "the server's heartbeat")
+        old_shell = RestanteCommand(served.database_url)
+        assert "another secret key" in old_shell.run("secrets", "rotate").stderr
         assert served.command.json("secrets", "rotate")["reencrypted"] >= 5
         site.deployment.renew_tokens()
         site.deployment.publish(type="after")

@@ -15,7 +15,7 @@ from sqlalchemy.engine import make_url
 from tests.docs.pages import find_blocks
 from tests.end_to_end.acceptance.installation import Installation, open_installation
 from tests.support.processes import Process
-from tests.support.serving import SECRET_KEY, LiveServer
+from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
 
 PAGE = "upgrade-and-back-up"
@@ -32,6 +32,10 @@ class GuideServer(LiveServer):
         self._site, self._variables = site, site.endpoint.settings | variables
         self._commands: str | None = commands
         super().__init__(database_url, log=site.folder / "copy.log", settings=self._variables)
+
+    def wait_until_ready(self) -> None:
+        # The commands first wait until the heartbeats in a new dump are too old.
+        wait_until(self.is_ready, "the copy's server", timeout_seconds=180)
 
     def _start(self) -> Process:
         commands, self._commands = self._commands, None
@@ -110,13 +114,15 @@ def test_copy_of_a_dump_contacts_nobody(migrated_database_url: str, tmp_path: Pa
         open_installation(tmp_path, migrated_database_url) as site,
         create_trial_database(migrated_database_url) as name,
     ):
-        refused = site.served.command.run("db", "restored", "--trial")
-        assert "is in use" in refused.stderr
-        assert site.served.stop() == 0  # A new dump would show its processes for 30 seconds.
+        other_folder = {"RESTANTE_INSTANCE": str(tmp_path / "other")}
+        forgetful = RestanteCommand(migrated_database_url, settings=other_folder)
+        assert "is in use" in forgetful.run("db", "restored", "--trial").stderr
         dump = tmp_path / "dump.sql"
         options = ["--single-transaction", "--hex-blob", f"--result-file={dump}"]
         program = shutil.which("mysqldump") or "mariadb-dump"
         subprocess.run([program, *client_options, *options, str(url.database)], check=True)
+        assert site.served.stop() == 0
+        assert "may be the real one" in site.served.command.run("db", "restored", "--trial").stderr
 
         trial_url = url.set(database=name).render_as_string(hide_password=False)
         (commands,) = find_blocks("Try a MySQL or MariaDB dump", "sh", page=PAGE)

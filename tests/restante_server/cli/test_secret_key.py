@@ -176,7 +176,7 @@ def test_wrong_key_stops_a_command_before_its_upgrade(installed: DataFolder, wor
     with closing(sqlite3.connect(installed.database_file)) as connection:
         connection.executescript(
             "ALTER TABLE restante_database_epoch DROP COLUMN is_trial;"
-            "ALTER TABLE restante_node DROP COLUMN secret_key_ids;"
+            "ALTER TABLE restante_node DROP COLUMN secret_key_id;"
             "UPDATE restante_alembic_version SET version_num = '0025'"
         )
     assert "The secret key is wrong" in installed.refuse(words, OTHER_KEY)
@@ -195,6 +195,17 @@ def test_commands_do_not_use_a_new_key_before_the_servers_have_it(installed: Dat
         installed.succeed(words, OTHER_KEY, previous=SECRET_KEY)
     installed.check_server_key(SECRET_KEY)
     assert "different key" not in installed.succeed("doctor", SECRET_KEY)
+
+
+def test_backup_advises_to_save_only_the_right_key(installed: DataFolder) -> None:
+    installed.write_key(OTHER_KEY)
+    assert "this shell does not have" in installed.succeed("db backup second.db")
+    assert "copy of RESTANTE_SECRET_KEY" in installed.succeed("db backup third.db", SECRET_KEY)
+
+
+def test_rotation_without_a_previous_key_does_not_report_success(installed: DataFolder) -> None:
+    output = installed.succeed("secrets rotate", SECRET_KEY)
+    assert ("No key was replaced" in output, "re-encrypted: 0" in output) == (True, False)
 
 
 def test_database_accepts_only_the_new_key_after_a_rotation(installed: DataFolder) -> None:
