@@ -13,7 +13,7 @@ EPOCHS, NODES = "restante_database_epoch", "restante_node"
 
 def upgrade() -> None:
     op.add_column(EPOCHS, sa.Column("is_trial", sa.Boolean, nullable=False, server_default="0"))
-    op.add_column(NODES, sa.Column("secret_key_id", sa.String(64)))
+    op.add_column(NODES, sa.Column("secret_key_id", sa.BINARY(16)))
 
 
 def downgrade() -> None:

@@ -6,7 +6,6 @@ from datetime import datetime
 
 from sqlalchemy import (
     Index,
-    String,
     Text,
 )
 from sqlalchemy.orm import Mapped, mapped_column
@@ -62,7 +61,7 @@ class Node(Model):
 
     node_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     seen_at: Mapped[datetime]
-    secret_key_id: Mapped[str | None] = mapped_column(String(64))
+    secret_key_id: Mapped[bytes | None] = mapped_column(Id)
     """The ID of the process's current secret key, which does not reveal the key."""
 
 

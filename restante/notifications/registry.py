@@ -126,8 +126,8 @@ def load_heartbeats(session: Session, *, without_key: str | None = None) -> dict
     return {row.node_id: row.seen_at for row in session.execute(query)}
 
 
-def _identify_key(secret_key: str) -> str:
-    return derive_key(secret_key, "key id")[:8].hex()
+def _identify_key(secret_key: str) -> bytes:
+    return derive_key(secret_key, "key id")[:16]
 
 
 def prune_nodes(session: Session) -> int:

@@ -372,7 +372,10 @@ def check_stored_secrets(settings: Settings, database: Database) -> Iterator[Fin
     """Warn about stored values that were encrypted with another key than the token key."""
     warnings = database.run(lambda s: list_decryption_warnings(s, settings.secret_keys))
     for contents, message in warnings.items():
-        yield Finding.warning(contents.lower().replace(" ", "_"), message)
+        if contents == "source secrets":
+            yield Finding.warning("source_secrets", message)
+        else:
+            yield Finding.warning("stored_secrets", message)
 
 
 def check_database_load(settings: Settings, database: Database) -> Iterator[Finding]:

@@ -27,6 +27,7 @@ TEST_FILES = [
     "restante/storage/mysql/test_row_locks.py",
     "end_to_end/acceptance/test_commands.py",
     "end_to_end/acceptance/test_doctor_self_test.py",
+    "end_to_end/acceptance/test_trial_restore.py",
     "blueprints/admin/test_sources.py",
     "restante/storage/mysql/test_managed_server.py",
     "restante/storage/test_diagnostics.py",

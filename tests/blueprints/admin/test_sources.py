@@ -170,6 +170,7 @@ def test_secrets_survive_a_change_of_the_secret_key(world: World, database: Test
             return {finding.subject: finding.message for finding in findings}
 
         assert old.source_id in read_warnings()["source_secrets"]
+        assert "server keys" in read_warnings()["stored_secrets"]
         database.run(lambda s: reencrypt_batch(s, column, secret_keys=[NEW_KEY, SECRET_KEY]))
         assert "source_secrets" not in read_warnings()
         sender = SourceSender(restarted, old.admin, old.source_id, "github")

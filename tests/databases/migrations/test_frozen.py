@@ -57,7 +57,7 @@ CHECKSUMS = {
     },
     "0024": {"sqlite": "8320aa4e591a601f", "mysql": "4966cbdf247e071a"},
     "0025": {"sqlite": "a2bd40b066083b65", "mysql": "27bf83e0faf99c9a"},
-    "0026": {"sqlite": "43a05660ef5d7eb7", "mysql": "5a6cf3ba4947aff2"},
+    "0026": {"sqlite": "27d24f3d76cb935d", "mysql": "2aae405870ec90c2"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -10,9 +10,6 @@ from pathlib import Path
 
 from restante_agent.errors import ConfigurationError
 
-if sys.platform != "win32":
-    import pwd
-
 
 def belongs_to_another_user(info: os.stat_result) -> bool:
     return info.st_uid != _get_user_id()
@@ -77,6 +74,8 @@ def _find_path_to_take_over(path: Path) -> Path | None:
 def get_user_name(user_id: int) -> str:
     """Return a user's name, or the ID of a user who has none."""
     if sys.platform != "win32":
-        with suppress(KeyError):
+        with suppress(ImportError, KeyError):
+            import pwd  # noqa: PLC0415 - Windows lacks it.
+
             return pwd.getpwuid(user_id).pw_name
     return str(user_id)
