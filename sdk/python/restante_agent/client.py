@@ -174,11 +174,7 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
         if client_secret is None and (own_id is None or client_id in (None, own_id)):
             client_secret = os.environ.get("RESTANTE_CLIENT_SECRET") or None
         client_id = own_id if client_id is None else client_id
-        if str(client_id).startswith("rst_"):  # Later errors would quote it.
-            raise ConfigurationError(
-                "The client ID (RESTANTE_CLIENT_ID) is a client secret. An ID starts with agt_ or"
-                " svc_, and comes before the secret in the arguments."
-            )
+        _refuse_secret_as_id(client_id)
         credentials: ClientCredentials | LoginCredentials | MissingCredentials
         if client_secret is None:
             try:
@@ -485,6 +481,15 @@ def _build_missing_error(name: str, variable: str) -> ConfigurationError:
         f"{name} is missing or empty. Pass it, or set {variable}. For the demo server, run"
         " `source instance/demo-agent.env`."
     )
+
+
+def _refuse_secret_as_id(client_id: str | None) -> None:
+    """Raise ConfigurationError for a secret in place of the ID, which later errors would quote."""
+    if str(client_id).startswith("rst_"):
+        raise ConfigurationError(
+            "The client ID (RESTANTE_CLIENT_ID) is a client secret. An ID starts with agt_ or svc_,"
+            " and comes before the secret in the arguments."
+        )
 
 
 def _require(value: str | None, name: str, variable: str) -> str:
