@@ -63,15 +63,18 @@ def create_app(
     local_demo: DemoPorts | None = None,
     with_migrate: bool = True,
 ) -> Flask:
-    """Create the application. Without `settings`, load them and check their secret key.
+    """Create the application. Without `settings`, load them from the environment.
+
+    The caller has checked a secret key that it passes. Any other key is found and checked here.
 
     With `local_demo`, browsers on this machine skip re-authentication, and callbacks may use its
     ports. It is not a setting, so that no environment variable can turn it on. `with_migrate` adds
     Flask-Migrate, which `restante serve` leaves out to start sooner.
     """
     hide_locals_in_logs()
-    is_checked = settings is not None
-    settings = settings or load_app_settings()
+    is_checked = settings is not None and bool(settings.secret_keys)
+    if settings is None or not is_checked:
+        settings = load_app_settings(settings)
     app = Application("restante", root_path=str(APP_ROOT), static_folder=None)
     app.jinja_loader = TemplateLoader()
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.

@@ -37,6 +37,8 @@ log = logging.getLogger("restante.start")
 
 RETRY_SECONDS = 1.0
 _NOT_READY = (DatabaseMissing, SchemaError, DBAPIError, Overloaded, OutcomeUnknown)
+_TEMPORARY_KEY = generate_secret_key()
+"""Flask needs a key from the start. `DatabaseCheck` keeps this one from encrypting anything."""
 
 
 def is_flask_command() -> bool:
@@ -47,20 +49,21 @@ def is_flask_command() -> bool:
     return command.info_name != "run"
 
 
-def load_app_settings() -> Settings:
-    """Load the settings with their secret key. Under the `flask` command, this creates nothing.
+def load_app_settings(settings: Settings | None = None) -> Settings:
+    """Return the settings, by default the environment's, with their secret key.
+
+    Under the `flask` command, this creates nothing.
 
     Raises:
         SettingsError: A setting is invalid.
         RestanteError: The secret key is missing or wrong, or the database is not supported.
     """
     with _report_in_one_line():
-        settings = load_secret_key(load_settings())
+        settings = load_secret_key(settings or load_settings())
         with suppress(*_NOT_READY):
             check = check_installed_key if is_flask_command() else load_server_settings
             settings = check(settings)
-    # Flask needs a key. `DatabaseCheck` keeps this temporary one from encrypting anything.
-    return settings if settings.secret_keys else with_secret_key(settings, generate_secret_key())
+    return settings if settings.secret_keys else with_secret_key(settings, _TEMPORARY_KEY)
 
 
 @contextmanager
@@ -107,7 +110,10 @@ class DatabaseCheck:
                 time.sleep(RETRY_SECONDS)
 
     def _check(self) -> None:
-        checked = load_server_settings(load_settings())
+        has_key = _TEMPORARY_KEY not in self._settings.secret_keys
+        checked = load_server_settings(
+            self._settings if has_key else with_secret_key(self._settings, "")
+        )
         if checked.secret_keys != self._settings.secret_keys:
             raise SecretKeyError("This process started without its secret key. Restart it.")
         self._egress.is_trial = checked.is_trial

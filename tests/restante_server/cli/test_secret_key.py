@@ -14,10 +14,13 @@ from pathlib import Path
 import click
 import pytest
 
+from app import create_app
 from restante.auth.server_keys import TokenKeys
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.cli.main import main
+from restante_server.config import Settings
+from restante_server.secret_key import SecretKeyError
 from tests.docs.command_words import walk_commands
 from tests.support import forked
 from tests.support.serving import SECRET_KEY, copy_sqlite_template, environment
@@ -236,6 +239,16 @@ def test_command_in_the_wrong_shell_cannot_lock_out_a_new_database(empty: DataFo
     assert "Cannot decrypt restante_source_secret.secret_encrypted in row" in rotation.stdout
     empty.succeed("source rotate-secret forge", SECRET_KEY)
     assert "different key" not in empty.succeed("doctor", SECRET_KEY)
+
+
+def test_application_finds_the_key_that_its_settings_lack(installed: DataFolder) -> None:
+    settings = Settings(instance=installed.path / "instance", database_url="", secret_key="")
+    with pytest.raises(SecretKeyError, match="missing"):
+        create_app(settings)
+    installed.write_key(SECRET_KEY)
+    app = create_app(settings)
+    assert app.test_client().get("/health/ready").status_code == 200
+    app.extensions["restante"].database.engine.dispose()
 
 
 def test_unusable_key_file_is_named(installed: DataFolder) -> None:
