@@ -40,6 +40,10 @@ _STALE_CLAIM_DETAILS = {
     ),
     "expired": "The event has expired. Stop working on it.",
 }
+_ASKED_DETAIL = (
+    "The lease of claim_generation {sent} has ended, and the event has asked the question "
+    "{question}. A claim returns the event with its answer. Only that claim can settle it."
+)
 
 
 class RestanteError(Exception):
@@ -182,11 +186,21 @@ class TurnConflict(RestanteError):
 class StaleClaim(RestanteError):
     """The claim is no longer valid, so nothing was changed. Stop working on the event."""
 
-    def __init__(self, reason: str, current_generation: int, sent_generation: int) -> None:
-        detail = _STALE_CLAIM_DETAILS[reason].format(
-            sent=sent_generation, current=current_generation
+    def __init__(
+        self,
+        reason: str,
+        current_generation: int,
+        sent_generation: int,
+        question_id: str | None = None,
+    ) -> None:
+        """`question_id` is the latest question that an unfinished event has asked since the claim."""
+        template = _STALE_CLAIM_DETAILS[reason] if question_id is None else _ASKED_DETAIL
+        super().__init__(
+            template.format(sent=sent_generation, current=current_generation, question=question_id),
+            reason=reason,
+            current_generation=current_generation,
+            **({"question_id": question_id} if question_id else {}),
         )
-        super().__init__(detail, reason=reason, current_generation=current_generation)
 
 
 class EventFinal(RestanteError):

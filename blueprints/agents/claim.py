@@ -8,13 +8,14 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from time import monotonic
 from typing import Annotated, Any, Literal
 from uuid import uuid4
 
 from orjson import Fragment
-from pydantic import Field
+from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
@@ -23,14 +24,18 @@ from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fi
 from blueprints.api_common.auth import own_agent
 from blueprints.api_common.parsing import traceparent
 from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
-from restante.errors import CursorGone
+from blueprints.model_text import notes
+from blueprints.model_text.events import describe_events, parse_event, render_description
+from blueprints.model_text.untrusted import WARNING
+from restante.errors import CursorGone, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.live_claims import list_live_claims
-from restante.inbox.leasing.resume import ClaimRuns, resume_claim
+from restante.inbox.leasing.resume import ClaimRuns, claim_answered, resume_claim, resume_event
 from restante.inbox.leasing.schemas import AttemptError
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.reading.summary import COUNT_CAP
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state
@@ -42,6 +47,10 @@ _MAX_EVENTS = 1_000
 _LOCKED_RECHECK_SECONDS = 1.0
 """When a long poll tries locked or held-back events again. No notification says that they are free."""
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
+_DESCRIBE = (
+    "Add text for a language model: a `description` of each event, with its age, last error and "
+    "earlier questions, and the response's `warning` and `advice`."
+)
 
 
 class HeldEvent(fields.RequestModel):
@@ -61,7 +70,11 @@ class FailedRun(fields.RequestModel):
 class Resumption(fields.RequestModel):
     """An earlier claim whose leases may have expired while its worker was asleep or offline."""
 
-    claim_id: fields.ClaimId = Field(description="The `claim_id` of the earlier claim.")
+    claim_id: fields.ClaimId | None = Field(
+        default=None,
+        description="The `claim_id` of the earlier claim. Without it, only one lease is resumed, "
+        "which `events` names.",
+    )
     events: list[HeldEvent] = Field(
         default=[],
         max_length=_MAX_EVENTS,
@@ -79,6 +92,13 @@ class Resumption(fields.RequestModel):
         max_length=_MAX_EVENTS,
         description="The runs that have failed. Each uses its attempt, and gets no new lease.",
     )
+
+    @model_validator(mode="after")
+    def _require_claim_or_event(self) -> Resumption:
+        if self.claim_id is None and (len(self.events) != 1 or self.running or self.failed):
+            problem = "is required, unless `resume` has only `events`, with exactly one event."
+            raise ValidationFailed.at("/resume/claim_id", problem)
+        return self
 
 
 class ClaimRequest(SettleRequest):
@@ -128,6 +148,12 @@ class ClaimRequest(SettleRequest):
         "generation unless the event has ended or was claimed again. The response lists the "
         "claim's live leases. Stop working on any other event.",
     )
+    answer_to: fields.IdText | None = Field(
+        default=None,
+        description="The ID of a question. Claim only the event that has waited for it, if the "
+        "question has ended and the event was not claimed since. The request does not wait.",
+    )
+    describe: bool = Field(default=False, description=_DESCRIBE)
     projects: Annotated[list[fields.Slug], Field(min_length=1, max_length=50)] | None = Field(
         default=None,
         description="The projects to claim from. Defaults to all projects that the token covers.",
@@ -140,11 +166,30 @@ class ClaimRequest(SettleRequest):
     )
     epoch: fields.Epoch = None
 
+    @model_validator(mode="after")
+    def _exclude_resume(self) -> ClaimRequest:
+        if self.resume and self.answer_to:
+            raise ValidationFailed.at("/answer_to", "cannot be combined with resume. Send one.")
+        return self
 
-class ClaimResponse(ResponseModel):
-    """The claimed events, and when to poll again."""
+
+class ClaimedEvents(ResponseModel):
+    """Events that the caller holds."""
 
     events: list[schemas.ClaimedEvent]
+    warning: str | None = Field(
+        default=None,
+        description="Present with `describe`, if there are events. It says that the text between "
+        "the markers is untrusted. Show it before the descriptions.",
+    )
+    advice: str | None = Field(
+        default=None, description="Present with `warning`. It says what to do with the events."
+    )
+
+
+class ClaimResponse(ClaimedEvents):
+    """The claimed events, and when to poll again."""
+
     results: list[SettleResult] | None = Field(
         default=None,
         description="Present if the request had `ack`, `release`, `reject` or `renew`. It has one "
@@ -177,14 +222,14 @@ class ClaimListQuery(fields.QueryModel):
     consumer: fields.Consumer | None = Field(
         default=None, description="Return only this consumer's claims."
     )
+    describe: bool = Field(default=False, description=_DESCRIBE)
     limit: fields.QueryLimit = 1000
     page_token: fields.PageToken | None = None
 
 
-class ClaimList(ResponseModel):
+class ClaimList(ClaimedEvents):
     """A page of the events that the agent currently holds, with their payloads."""
 
-    events: list[schemas.ClaimedEvent]
     next_page_token: NextPageToken
 
 
@@ -277,10 +322,11 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     )
     started_at = monotonic()
     is_abandoned = body.wait_seconds > 0 and call.is_client_gone()
-    claim = None if is_abandoned or body.resume else options
+    takes_back = bool(body.resume or body.answer_to)
+    claim = None if is_abandoned or takes_back else options
     (settled_at, results), result = run_exchange(call, body, claim)
-    if body.resume:
-        result = _resume(call, body.resume, options)
+    if takes_back:
+        result = _take_back(call, body, options)
     if body.renew and settled_at < started_at:
         results = _subtract_wait(results, monotonic() - settled_at)
     if result is not None and result.error is not None:
@@ -292,26 +338,51 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     content = _serialize_claim(result)
     if not _SETTLEMENT_FIELDS.isdisjoint(body.model_fields_set):
         content["results"] = results
-    empty = not (result.events or result.spent or result.reason or is_abandoned)
+    if body.describe and result.events:
+        describe = partial(_describe, agent=call.principal, events=result.events)
+        content |= app_state().database.run(describe)
+    empty = not (result.events or result.spent or result.reason or is_abandoned or takes_back)
     recheck_seconds = _LOCKED_RECHECK_SECONDS if result.claimable else None
     return ApiResponse(
         content, empty=empty, recheck_seconds=recheck_seconds, is_held_back=result.is_held_back
     )
 
 
-def _resume(call: ApiRequest, resumption: Resumption, options: ClaimOptions) -> ClaimResult:
-    """Resume a claim in a transaction of its own, because it waits for locks."""
+def _take_back(call: ApiRequest, body: ClaimRequest, options: ClaimOptions) -> ClaimResult:
+    """Serve `resume` or `answer_to` in a transaction of its own, because it waits for locks."""
 
-    def decode(text: str) -> bytes:
-        return decode_id(Prefix.EVENT, text) or b""  # A malformed ID matches no event.
+    def decode(text: str | None) -> bytes:
+        return decode_id(Prefix.EVENT, text or "") or b""  # A malformed ID matches no event.
 
-    runs = ClaimRuns(
-        {decode(item.event_id): item.claim_generation for item in resumption.events},
-        set(map(decode, resumption.running)),
-        {decode(item.event_id): parse_failure(item.error) for item in resumption.failed},
-    )
-    call_resume = partial(resume_claim, agent=call.principal, request=options, runs=runs)
-    return app_state().database.run(call_resume, delivery=True)
+    if (resumption := body.resume) is None:
+        operation = partial(claim_answered, question_id=decode(body.answer_to))
+    elif resumption.claim_id is None:
+        (held,) = resumption.events
+        event_id, generation = decode(held.event_id), held.claim_generation
+        operation = partial(resume_event, event_id=event_id, generation=generation)
+    else:
+        runs = ClaimRuns(
+            {decode(item.event_id): item.claim_generation for item in resumption.events},
+            set(map(decode, resumption.running)),
+            {decode(item.event_id): parse_failure(item.error) for item in resumption.failed},
+        )
+        operation = partial(resume_claim, runs=runs)
+    run = partial(operation, agent=call.principal, request=options)
+    return app_state().database.run(run, delivery=True)
+
+
+def _describe(session: Session, agent: Principal, events: Sequence[bytes]) -> dict[str, Any]:
+    """Return the fields of `ClaimedEvents`, with a description in each event."""
+    parsed = [parse_event(Fragment(event)) for event in events]
+    descriptions = describe_events(session, agent, parsed)
+    return {
+        "events": [
+            event | {"description": render_description(description)}
+            for event, description in zip(parsed, descriptions, strict=True)
+        ],
+        "warning": WARNING,
+        "advice": notes.advise(descriptions),
+    }
 
 
 def _serialize_claim(result: ClaimResult) -> dict[str, Any]:
@@ -355,9 +426,10 @@ def list_claims(
     events, next_page_token = list_live_claims(
         session, call.principal, consumer=query.consumer, limit=query.limit, token=query.page_token
     )
-    return ApiResponse(
-        {"events": [Fragment(event) for event in events], "next_page_token": next_page_token}
-    )
+    content = {"events": [Fragment(event) for event in events], "next_page_token": next_page_token}
+    if query.describe and events:
+        content |= _describe(session, call.principal, events)
+    return ApiResponse(content)
 
 
 @router.post(

@@ -174,6 +174,11 @@ class ClaimedEvent(Event):
         description="The number of events just before this one in its ordering key that were "
         "quarantined, cancelled or expired. Present if there are any.",
     )
+    description: str | None = Field(
+        default=None,
+        description="Present with `describe`. The event as text for a language model. What others "
+        "wrote is escaped, and is between two markers.",
+    )
 
 
 class Problem(ResponseModel):

@@ -18,16 +18,16 @@ from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 from blueprints.api_common import json_rpc
 from blueprints.api_common.call import LATENCY_START_KEY, NO_STORE, ApiRequest, ApiResponse
 from blueprints.api_common.json_rpc import authenticate
-from blueprints.mcp import messages, resources, tools
+from blueprints.mcp import messages, tools
 from restante import __version__
 from restante.errors import RestanteError
 from restante.models.accounts import AgentProtocol, PrincipalKind
 from restante_server.extensions import app_state
 
 SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __version__}
-CAPABILITIES: dict[str, Any] = {"tools": {}, "resources": {}}
+CAPABILITIES: dict[str, Any] = {"tools": {}}
 CACHE_MS = 300_000
-"""How long a client may reuse the lists of tools and resources, which change only with an upgrade."""
+"""How long a client may reuse the list of tools, which changes only with an upgrade."""
 SERVER_ERROR_CODE = -32000
 
 Result = dict[str, Any]
@@ -127,19 +127,14 @@ def _call_tool(call: ApiRequest, params: dict[str, Any], version: str) -> Result
     return tools.call_tool(call, params["name"], params.get("arguments") or {})
 
 
-def _read_resource(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
-    result = resources.read_resource(call, params["uri"])
-    return {**result, "ttlMs": 0} if version == messages.CURRENT_VERSION else result
-
-
 METHODS: dict[str, Callable[[ApiRequest, dict[str, Any], str], Result]] = {
     "server/discover": _discover,
     "initialize": _initialize,
     "ping": lambda *_: {},
     "tools/list": _list_tools,
     "tools/call": _call_tool,
-    "resources/list": lambda *_: {"resources": [resources.PENDING]},
+    # Some clients ask for these even though the server declares no resources.
+    "resources/list": lambda *_: {"resources": []},
     "resources/templates/list": lambda *_: {"resourceTemplates": []},
-    "resources/read": _read_resource,
 }
 """The handler of each method. It is served in the revisions that define the method."""

@@ -18,6 +18,7 @@ from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.models.accounts import PrincipalKind
 from restante.models.coordination import Room, RoomMember, RoomPost
+from restante.models.types import AnySelect
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
@@ -94,13 +95,26 @@ def list_rooms(
 ) -> Page[Room]:
     """Return a page of the rooms that the caller may read, oldest first."""
     list_key = ("rooms", caller.public_id)
-    projects = _accessible_projects(caller, ScopeAction.READ)
-    query = select_rooms(caller.tenant_id).where(Room.project_id.in_(sorted(projects)))
-    if not _has_tenant_scope(caller, ScopeAction.READ):
-        query = query.join(RoomMember, RoomMember.room_id == Room.room_id)
-        query = query.where(RoomMember.agent_id == caller.id)
+    query = _select_accessible(caller, ScopeAction.READ)
     page = fetch_page(session, query, list_key, by=Room.room_id, limit=limit, token=token)
     return page.map(lambda row: row[0])
+
+
+def list_named_rooms(
+    session: Session, caller: Principal, name: str, action: ScopeAction
+) -> list[bytes]:
+    """Return the ids of up to two rooms with this name in which the caller may read or publish."""
+    query = _select_accessible(caller, action).where(Room.name == name).limit(2)
+    return [room.id for room in session.scalars(query)]
+
+
+def _select_accessible(caller: Principal, action: ScopeAction) -> AnySelect:
+    projects = _accessible_projects(caller, action)
+    query = select_rooms(caller.tenant_id).where(Room.project_id.in_(sorted(projects)))
+    if _has_tenant_scope(caller, action):
+        return query
+    query = query.join(RoomMember, RoomMember.room_id == Room.room_id)
+    return query.where(RoomMember.agent_id == caller.id)
 
 
 def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:

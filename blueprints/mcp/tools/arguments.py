@@ -13,6 +13,8 @@ RAW_ARGUMENTS = frozenset({"payload", "result", "progress", "value"})
 """The arguments, at any level, that a tool gets as `RawJson`, byte for byte. Null stays None."""
 
 DEFAULT_WAIT_SECONDS = 3
+MAX_LEASES = 10
+"""The number of leases in one result, and in one `ack`."""
 MAX_RECIPIENTS = 50
 """The number of published events that fit into one result."""
 
@@ -29,24 +31,16 @@ JsonValue = Annotated[RawValue, _OBJECT]
 """Accepts any value but declares an object, because some model providers require a single type."""
 
 Id = Annotated[str, Field(min_length=1, max_length=64)]
-LeaseHandle = Annotated[str, Field(description="The `lease` that claim returned.")]
-CauseLease = Annotated[
-    str | None, Field(description="The lease of the event that this is for, if you still hold it.")
-]
-Seconds = Annotated[
-    int, Field(ge=0, le=55, description="How long to wait. Stay below your tool timeout.")
-]
+Room = Annotated[str, Field(min_length=1, max_length=190, description="Its name or ID.")]
+CauseLease = Annotated[str | None, Field(description="The lease of the event that this is for.")]
+Seconds = Annotated[int, Field(ge=0, le=55, description="How long to wait.")]
 Delay = Annotated[float | None, Field(ge=0, description="Time until the event can be claimed.")]
 Payload = Annotated[JsonObject, Field(description="The message: any JSON object.")]
-EventType = Annotated[
-    str | None, Field(max_length=128, description="Default: payload.type, or else `request`.")
-]
+EventType = Annotated[str | None, Field(max_length=128, description="Default: payload.type.")]
 Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is claimed first.")]
 Title = Annotated[str | None, Field(description="One line for people.")]
-Project = Annotated[
-    Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")] | None,
-    Field(description="Default: the lease's project, or else your default project."),
-]
+ProjectName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")] | None
+Project = Annotated[ProjectName, Field(description="Default: the lease's, or else yours.")]
 IdempotencyKey = Annotated[
     Annotated[str, Field(pattern=r"^[!-~]{1,128}$")] | None,
     Field(description="Calls with the same key send only once."),

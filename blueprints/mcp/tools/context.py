@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from enum import Enum, auto
+from functools import partial
 from typing import Annotated, Any, TypeVar
 
 from orjson import Fragment
@@ -15,7 +17,10 @@ from blueprints.api_common.fields import QUERY_INT, ClaimId, Consumer, QueryMode
 from blueprints.api_common.parsing import read_query
 from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools.errors import ToolFailure
+from blueprints.model_text.fields import format_count
+from restante.errors import RestanteError
 from restante.ids import Prefix, encode_id
+from restante.inbox.leasing.live_claims import count_live_claims
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -44,18 +49,26 @@ class Options(QueryModel):
     resumed: Annotated[list[_ResumedLease], Field(max_length=100)] = []
 
 
+class LeaseState(Enum):
+    """What a call has learned about a lease. The stdio proxy may get a refused lease back."""
+
+    HELD = auto()
+    ENDED = auto()
+    REFUSED = auto()
+
+
 class ToolContext:
     """One tool call.
 
     Attributes:
-        leases: For each lease that the call has touched, whether the caller still holds it.
+        leases: The state of each lease that the call has touched, by its handle.
     """
 
     def __init__(self, call: ApiRequest) -> None:
         """Read the options. Raises ValidationFailed."""
         self.request = call
         self.options = read_query(call.http_request, Options, repeatable=("project", "resumed"))
-        self.leases: dict[str, bool] = {}
+        self.leases: dict[str, LeaseState] = {}
 
     @property
     def principal(self) -> Principal:
@@ -100,6 +113,19 @@ class ToolContext:
         return state.database.run(
             lambda session: operation(session, state.authenticator.load_principal(session, claims))
         )
+
+    def count_held(self) -> int:
+        """Return how many leases the caller holds. It is only a hint, and is 0 after an error."""
+        try:
+            return self.run(partial(count_live_claims, consumer=self.consumer))
+        except RestanteError:  # The call may already have changed something.
+            return 0
+
+    def describe_held(self, *, besides: int = 0) -> str:
+        """Return a sentence about the leases that a result does not show, or an empty string."""
+        if (count := self.count_held() - besides) <= 0:
+            return ""
+        return f"You still hold {format_count(count, 'earlier lease' if besides else 'lease')} (see held)."
 
     def require_inbox(self) -> None:
         """Raise ToolFailure if the caller is a service."""

@@ -25,15 +25,10 @@ from blueprints.mcp.tools.tool import Effect, Tool
 
 CONTENT_TOOLS = {
     function.__name__: Tool(function, Effect.READS)
-    for function in (
-        directory.agents,
-        outcomes.receipt,
-        rooms.rooms,
-        rooms.room_read,
-        memory.memory_get,
-    )
+    for function in (directory.agents, rooms.rooms, rooms.room_read, memory.memory_get)
 }
 """The read-only tools whose content can be continued, by name."""
+_SOURCES = CONTENT_TOOLS | {"receipt": Tool(outcomes.read_receipt, Effect.READS)}
 
 _HELD = re.compile(r"held/(-?[0-9]{1,3})/([0-9]{1,19})")
 _CONTENT = re.compile(r"([a-z_]+)/([\w=:-]+)/([0-9]{1,10})/[0-9a-f]{8}", re.ASCII)
@@ -48,8 +43,12 @@ def read_more(context: ToolContext, continuation: str) -> Result:
     result = match and _load(context, match[1], match[2])
     if not match or not result:
         raise ToolFailure(f"The continuation {continuation[:100]} is invalid.", _START_AGAIN_STEP)
-    content, offset = result["untrusted_content"], int(match[3])
-    if offset >= len(content.body) or build_continuation(content, offset) != continuation:
+    content, offset = result.get("untrusted_content"), int(match[3])
+    if (
+        not content
+        or offset >= len(content.body)
+        or build_continuation(content, offset) != continuation
+    ):
         raise ToolFailure("The content has changed since you read its start.", _START_AGAIN_STEP)
     return {"untrusted_content": replace(content, offset=offset), "next": result["next"]}
 
@@ -58,7 +57,7 @@ def _load(context: ToolContext, name: str, argument: str) -> Result | None:
     if name == "lease":
         return read_lease(context, argument)
     try:
-        tool = CONTENT_TOOLS[name]
+        tool = _SOURCES[name]
         arguments = parse_json_object(urlsafe_b64decode(argument), frozenset())
     except (KeyError, ValueError, MalformedJson):
         return None

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated
-
-from pydantic import Field
-
-from blueprints.mcp.tools.arguments import Capability, PageToken, Project
+from blueprints.mcp.tools.arguments import Capability, PageToken, ProjectName
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
-from blueprints.mcp.tools.untrusted import Untrusted
+from blueprints.model_text.fields import drop_empty
+from blueprints.model_text.untrusted import Untrusted
 
 _PRESENCE = {
     "stream": "connected",
@@ -21,11 +18,11 @@ _PRESENCE = {
 
 def agents(
     context: ToolContext,
-    project: Annotated[Project, Field(description="List only agents in this project.")] = None,
+    project: ProjectName = None,
     capability: Capability = None,
     page_token: PageToken = None,
 ) -> Result:
-    """List the agents that you can ask or publish to, with their capabilities and projects."""
+    """List the agents and people that you can ask or publish to."""
     query = {"project": project, "capability": capability, "page_token": page_token}
     page = context.call("coordination.list_directory", query=query | {"limit": PAGE_SIZE}).content
     entries = [dict(entry) for entry in page["agents"]]
@@ -39,12 +36,8 @@ def agents(
         "Call ask or publish with a name as to. An offline agent gets your message when it returns. "
         "If the presence is people, a person answers: send text, and optionally a proposal or choices."
     )
+    content = Untrusted.of(list(map(drop_empty, entries)), source=build_source("agents", query))
     return {
-        "count": len(entries),
-        "untrusted_content": Untrusted.of(
-            entries,
-            author="the administrators of this tenant",
-            source=build_source("agents", query),
-        ),
-        **describe_next_page(page, step if entries else "No agent matches."),
+        "untrusted_content": entries and content,
+        **describe_next_page(page["next_page_token"], step if entries else "No agent matches."),
     }

@@ -6,11 +6,13 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from blueprints.mcp.tools.untrusted import escape_markup
+from blueprints.model_text.untrusted import escape_markup
 from restante import errors
+from restante.permissions.principal import AnsweredByPeople
 
 LEASE_LOST_STEP = (
-    "Stop working on this event, because you no longer hold it. Call claim for the next event."
+    "Nothing was changed. Stop working on this event, because you no longer hold it. If it is "
+    "unfinished, claim will return it."
 )
 FIX_ARGUMENTS_STEP = "Nothing was changed. Correct the arguments and call the same tool again."
 ACK_STEP = (
@@ -21,8 +23,10 @@ VERSION_STEP = (
     "Nothing was written, because the key has changed. Call memory_get, then write again with "
     "if_version set to the version that it returns (0 if the key does not exist)."
 )
+_REPEAT_STEP = "Repeat the same call, unchanged, in a few seconds. After a claim, call held first."
 _MAX_MESSAGE_LENGTH = 2_000
-_SETTLEMENT_POINTER = re.compile(r"^/(?:ack|release|reject)/0")
+_FIRST_SENTENCE = re.compile(r"(?<=\.) ")
+_SETTLEMENT_POINTER = re.compile(r"^(?:/(?:ack|release|reject)/0)?(?:/ask\b)?")
 _ARGUMENT_BY_API_FIELD = {
     "recipients": "to",
     "candidates": "to",
@@ -32,27 +36,31 @@ _ARGUMENT_BY_API_FIELD = {
 
 _NEXT_STEPS: dict[type[errors.RestanteError], str] = {
     errors.StaleClaim: LEASE_LOST_STEP,
-    errors.RecipientRefused: "Nothing was published. Each recipient must be the name or ID "
-    "(agt_...) of an agent that has access to the project. Call agents to list them. To answer "
-    "a sender that is not an agent, use the result of ack.",
+    errors.RecipientRefused: "Nothing was sent, and you still hold your leases. Call agents to "
+    "list the names that to accepts. To answer a sender that is not an agent, use the result of ack.",
     errors.ValidationFailed: FIX_ARGUMENTS_STEP,
     errors.PageTokenInvalid: FIX_ARGUMENTS_STEP,
     errors.PayloadTooLarge: "Nothing was changed, and you still hold your leases. Call the same "
     "tool with a smaller value, for example a summary and a link to the full data.",
-    errors.InboxFull: "Nothing was published, because a recipient's inbox is full. Publish later, "
-    "or release the lease with delay_seconds.",
+    errors.InboxFull: "Nothing was sent, and you still hold your leases. Try again later, or call "
+    "release with delay_seconds.",
     errors.TooManyWaiting: "You still hold your leases. Try again in a minute, or with seconds 0.",
     errors.InsufficientScope: "Nothing was changed. Do not retry: only a tenant admin can grant "
     "this permission, so tell your user. Continue without the permission, or release the lease with an "
     "error that explains what is missing.",
+    AnsweredByPeople: "Do not retry. Tell your user that you need the inbox of another agent.",
     errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
     errors.CursorGone: "That revision is too old. Call memory_get with after=0.",
     errors.LimitReached: "Nothing was changed. Delete keys with memory_put and no value.",
     errors.IdempotencyInFlight: "Repeat the same call, unchanged, in a few seconds.",
-    errors.Overloaded: "Repeat the same call, unchanged, in a few seconds.",
-    errors.OutcomeUnknown: "Repeat the same call, unchanged, in a few seconds. After a claim, "
-    "call held first.",
+    errors.Overloaded: _REPEAT_STEP,
+    errors.OutcomeUnknown: _REPEAT_STEP,
 }
+
+
+def quote(text: str, length: int) -> str:
+    """Shorten and escape text that may repeat an argument."""
+    return escape_markup(text[:length])[:length]
 
 
 class ToolFailure(Exception):
@@ -63,8 +71,8 @@ class ToolFailure(Exception):
     """
 
     def __init__(self, message: str, next_step: str) -> None:
-        text = message[:_MAX_MESSAGE_LENGTH].replace("`", "")  # The API quotes fields in backticks.
-        super().__init__(escape_markup(text)[:_MAX_MESSAGE_LENGTH])
+        text = message.replace("`", "")  # The API quotes fields in backticks.
+        super().__init__(quote(text, _MAX_MESSAGE_LENGTH))
         self.next_step = next_step
 
     def to_result(self) -> dict[str, str]:
@@ -92,7 +100,7 @@ def describe_error(error: errors.RestanteError) -> str:
     if isinstance(error, errors.InsufficientScope) and error.scopes:
         # The API's message says to request another token, which a model cannot do.
         return f"This connection lacks a permission. It needs {' and '.join(error.scopes)}."
-    return error.detail
+    return _FIRST_SENTENCE.split(error.detail, maxsplit=1)[0]  # The rest advises an HTTP client.
 
 
 def _name_argument(pointer: str) -> str:
@@ -114,9 +122,9 @@ def describe_version_conflict(error: errors.RestanteError, key: str, if_version:
 
 
 @contextmanager
-def explain_not_found(message: str) -> Iterator[None]:
-    """Replace a NotFound error, which names nothing, with this message."""
+def explain_not_found(message: str, next_step: str) -> Iterator[None]:
+    """Replace a NotFound error, which names nothing, with this message and step."""
     try:
         yield
     except errors.NotFound:
-        raise ToolFailure(message, _NEXT_STEPS[errors.NotFound]) from None
+        raise ToolFailure(message, next_step) from None

@@ -10,7 +10,7 @@ from blueprints.mcp.tools import arguments, errors
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.leases import load_event
 from blueprints.mcp.tools.results import Result, build_source
-from blueprints.mcp.tools.untrusted import Untrusted
+from blueprints.model_text.untrusted import Untrusted
 from restante.errors import NotFound, VersionConflict
 from restante.permissions.scopes import ScopeAction
 
@@ -18,7 +18,7 @@ from restante.permissions.scopes import ScopeAction
 def memory_get(
     context: ToolContext,
     key: arguments.MemoryKey | None = None,
-    lease: arguments.CauseLease = None,
+    lease: str | None = None,
     project: arguments.Project = None,
     after: arguments.After = 0,
     limit: arguments.Limit = 50,
@@ -32,13 +32,12 @@ def memory_get(
         entries = [context.call("agents.get_memory_key", path).content]
     except NotFound:
         entries = []
-    version = entries[0]["version"] if entries else 0
+    version, missing = (entries[0]["version"], "") if entries else (0, "The key does not exist. ")
     return {
         "project": path["project"],
-        "found": bool(entries),
         "version": version,
         "untrusted_content": _describe_entries(entries, path),
-        "next": f"To set the value, call memory_put with if_version={version}.",
+        "next": f"{missing}To set the value, call memory_put with if_version={version}.",
     }
 
 
@@ -49,9 +48,8 @@ def _list_entries(context: ToolContext, project: str | None, after: int, limit: 
     more = f"Call memory_get with after={page['memory_revision']} for more keys."
     return {
         "memory_revision": page["memory_revision"],
-        "has_more": page["has_more"],
         "untrusted_content": _describe_entries(page["entries"], given),
-        "next": more if page["has_more"] else "There are no more keys. Continue your work.",
+        "next": more if page["has_more"] else "There are no more keys.",
     }
 
 
@@ -59,7 +57,7 @@ def memory_put(
     context: ToolContext,
     key: arguments.MemoryKey,
     value: arguments.MemoryValue = None,
-    lease: arguments.CauseLease = None,
+    lease: str | None = None,
     project: arguments.Project = None,
     if_version: arguments.Version = None,
 ) -> Result:
@@ -82,7 +80,7 @@ def memory_put(
         raise errors.ToolFailure(
             errors.describe_version_conflict(error, key, if_version), errors.VERSION_STEP
         ) from None
-    step = f"The key is {'saved' if version else 'deleted'}. Continue your work."
+    step = f"The key is {'saved' if version else 'deleted'}."
     return {"project": path["project"], "version": version, "next": step}
 
 
@@ -93,12 +91,11 @@ def _find_project(context: ToolContext, project: str | None, lease: str | None) 
     return project or event.get("project")
 
 
-def _describe_entries(entries: Sequence[dict[str, Any]], given: dict[str, Any]) -> Untrusted:
+def _describe_entries(entries: Sequence[dict[str, Any]], given: dict[str, Any]) -> Untrusted | None:
     """Put keys inside the untrusted block too, because the writer of a value chooses its key."""
     rows = [
         {name: entry[name] for name in ("project", "key", "version")}
         | ({"deleted": True} if entry["deleted"] else {"value": entry["value"]})
         for entry in entries
     ]
-    author = "an agent or service of this tenant"
-    return Untrusted.of(rows, author=author, source=build_source("memory_get", given))
+    return Untrusted.of(rows, source=build_source("memory_get", given)) if rows else None

@@ -1,8 +1,11 @@
 """The tools that give work to another agent, and that wait for what became of it.
 
-The answer to an `ask` exists twice: in the receipt, and as a delivery report in the asker's inbox.
-The report makes sure that an idle or offline model gets the answer. A tool that returns the answer
-therefore completes the report, so that the model does not get it again.
+An `ask` with a lease and one recipient is the API's release with a question. Its task waits on the
+server, and returns with the answer. Only a result that shows that answer gives a new lease.
+
+The answer to any other `ask` exists twice: in the receipt, and as a delivery report in the asker's
+inbox. The report makes sure that an idle or offline model gets the answer. A tool that returns the
+answer therefore completes the report, so that the model does not get it again.
 """
 
 from __future__ import annotations
@@ -22,9 +25,10 @@ from blueprints.api_common.long_polling import wait_for_outcome
 from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools import arguments
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
-from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.context import LeaseState, ToolContext
 from blueprints.mcp.tools.errors import FIX_ARGUMENTS_STEP, ToolFailure, explain_not_found
-from blueprints.mcp.tools.inbox import count_claimable
+from blueprints.mcp.tools.inbox import claim_answered, load_counts
+from blueprints.mcp.tools.leases import load_event
 from blueprints.mcp.tools.publishing import (
     LOOP_STOPPED,
     Message,
@@ -34,20 +38,34 @@ from blueprints.mcp.tools.publishing import (
     sending_once,
 )
 from blueprints.mcp.tools.results import Result, build_source
-from blueprints.mcp.tools.untrusted import Untrusted
+from blueprints.mcp.tools.settling import end_lease
+from blueprints.mcp.tools.waiting_tasks import explain_task, load_task
+from blueprints.model_text.events import read_decision, summarize_error
+from blueprints.model_text.fields import drop_none
+from blueprints.model_text.notes import explain_outcome
+from blueprints.model_text.untrusted import Untrusted
 from restante.coordination.routing import list_peers
 from restante.errors import InsufficientScope, NotFound, OutcomeUnknown, Overloaded, RestanteError
-from restante.ids import Prefix, decode_id
+from restante.ids import Prefix, decode_id, parse_id
+from restante.inbox.events.json_text import embed_json
 from restante.inbox.leasing.dismiss import dismiss_report
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.publishing.provenance import WORK_ASSIGNMENT
+from restante.inbox.reading.questions import find_question_text
 from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 
 _REPORTED_STEP = (
     " Do not ask again. You can also do other work or stop: the answer then arrives in your inbox "
     "as a delivery_report event."
+)
+_NO_TASK_WAITS = (
+    " No event that you hold waits for this answer, or will show it. If one depends on the answer, "
+    "do not work on it before you have read the answer."
+)
+_NO_RECEIPT_STEP = (
+    "receipt takes only the ID of a message that you sent. For your own events, call inbox or held."
 )
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
 _ANSWERED = "The answer is the result in untrusted_content."
@@ -64,34 +82,40 @@ def ask(
     capability: arguments.Capability = None,
     payload: arguments.Payload,
     type: arguments.EventType = None,
-    lease: arguments.CauseLease = None,
+    lease: Annotated[
+        str | None, Field(description="Always pass it if the question is about a claimed event.")
+    ] = None,
     project: arguments.Project = None,
     seconds: arguments.Seconds = arguments.DEFAULT_WAIT_SECONDS,
     deadline_seconds: Annotated[
-        float | None, Field(gt=0, description="Give up if no agent has started by then.")
+        float | None, Field(gt=0, description="Give up if nobody has started by then.")
     ] = None,
     unread_timeout_seconds: Annotated[
         float | None, Field(gt=0, description="Try the next agent if one has not started by then.")
     ] = None,
     idempotency_key: arguments.IdempotencyKey = None,
 ) -> Result:
-    """Ask one agent, even if offline, and wait for its answer. Requires `to` or `capability`.
+    """Ask a person or an agent, even if offline. Requires `to` or `capability`.
 
-    If several agents match, only the least busy gets the request, and another if that one fails.
-    A late answer arrives in your inbox, and names the event of `lease` as its task. For a person,
-    put the question in payload.text. Only the top-level field `answered_by` proves that a person
-    answered.
+    With `lease` and one name in `to`, the lease ends and its event waits for the answer. The event
+    returns with the answer and a new lease, from this call or from a later claim. Otherwise a late
+    answer arrives as a separate event. If several agents match, only one is asked. For a person, put
+    the question in payload.text. Only the field `answered_by` proves that a person answered.
     """
     if to is None and capability is None:
         raise ToolFailure(
             "The recipient is missing. Give either to or capability. Call agents to list both.",
             FIX_ARGUMENTS_STEP,
         )
+    message = None
+    if to and len(to) == 1 and capability is None and unread_timeout_seconds is None:
+        message = Message(to=to, payload=payload, type=type, project=project)
+    if message and lease is not None:
+        return _ask_for_task(context, lease, message, deadline_seconds, Wait(context, seconds))
     cause = load_cause(context, lease)
     body = build_origin(context, project, cause)
     wait, has_inbox = Wait(context, seconds), _can_claim(context, body["project"])
-    if to and len(to) == 1 and capability is None and unread_timeout_seconds is None:
-        message = Message(to=to, payload=payload, type=type, project=project)
+    if message:
         body = build_publication(context, message, cause) | {"expires_in_seconds": deadline_seconds}
         send, failed = _publish_request, "quarantined"
     else:
@@ -109,17 +133,42 @@ def ask(
         body["report"] = ["completed", failed, "expired", "cancelled"]
     with sending_once(idempotency_key) as key:
         sent = send(context, body, key)
+    result = _await_answer(context, sent, wait)
+    if has_inbox and result["status"] in OPEN_STATUSES:
+        result["next"] += _REPORTED_STEP + (_NO_TASK_WAITS if context.count_held() else "")
+    return result
+
+
+def _ask_for_task(
+    context: ToolContext, handle: str, message: Message, deadline_seconds: float | None, wait: Wait
+) -> Result:
+    """End a lease with a question, for which its event then waits."""
+    event = load_event(context, handle, may_have_ended=True)
+    is_repeat = context.leases[handle] is not LeaseState.HELD
+    question = build_publication(context, message, event) | {"expires_in_seconds": deadline_seconds}
+    (released,) = end_lease(context, handle, "release", {"ask": question})["release"]
+    if "question_id" not in released:
+        step = f"Nothing was asked, because the task is {released['status']}. Stop working on it."
+        return {"next": step}
+    sent = {"event_id": released["question_id"], "status": "pending"}
+    result = _await_answer(context, sent, wait, shows_question=is_repeat)
+    if is_repeat:
+        result["next"] = f"This lease has asked before, so nothing was sent. {result['next']}"
+    return result
+
+
+def _await_answer(
+    context: ToolContext, sent: dict[str, Any], wait: Wait, *, shows_question: bool = False
+) -> Result:
+    """Wait for the outcome of a request that has been sent, and describe it."""
     request_id = sent.get("assignment_id", sent["event_id"])
     try:
-        result = get_outcome(context, request_id, wait)
+        return _get_outcome(context, request_id, wait, shows_question=shows_question)
     except RestanteError:
-        # The request has been sent. An error, even a 401, would make the client send it again.
+        # An error, even a 401, would make the client send the request again.
         step = f"The request was sent. For its answer, call receipt with event_id={request_id}."
         result = {name: sent[name] for name in ("event_id", "assignment_id") if name in sent}
-        result |= {"status": sent.get("state") or sent["status"], "next": step}
-    if has_inbox and result["status"] in OPEN_STATUSES:
-        result["next"] += _REPORTED_STEP
-    return result
+        return result | {"status": sent.get("state") or sent["status"], "next": step}
 
 
 def _can_claim(context: ToolContext, project: str) -> bool:
@@ -149,24 +198,58 @@ def _create_assignment(context: ToolContext, body: dict[str, Any], key: str) -> 
 
 
 def receipt(context: ToolContext, event_id: Id, seconds: Seconds = 0) -> Result:
-    """Get the status, progress, result and last error for an event_id from ask or publish.
+    """Get the status and result for an event_id from ask or publish, or wait for it.
 
-    With `seconds`, wait until it is finished.
+    If your event has waited for this answer, it returns with a new lease.
     """
+    request_id = _follow_assignment(context, event_id)
+    return _get_outcome(context, request_id, Wait(context, seconds), shows_question=True)
+
+
+def read_receipt(context: ToolContext, event_id: Id, *, shows_question: bool = False) -> Result:
+    """Describe an outcome again, for `read_more`. This claims nothing."""
+    wait = Wait(context, 0)
+    return _get_outcome(context, event_id, wait, shows_question=shows_question, may_claim=False)
+
+
+def _follow_assignment(context: ToolContext, event_id: str) -> str:
+    """Return the ID of an event's assignment, which may have moved on, or else the event's ID."""
     found = _find_receipt(context, event_id)
-    # An assignment may have moved on to another agent, with a new event.
     is_assigned = found.get("type") == WORK_ASSIGNMENT and found["correlation_id"]
-    request_id = found["correlation_id"] if is_assigned else event_id
-    return get_outcome(context, request_id, Wait(context, seconds))
+    return str(found["correlation_id"]) if is_assigned else event_id
 
 
-def get_outcome(context: ToolContext, request_id: str, wait: Wait) -> Result:
+def _get_outcome(
+    context: ToolContext,
+    request_id: str,
+    wait: Wait,
+    *,
+    shows_question: bool,
+    may_claim: bool = True,
+) -> Result:
     """Wait for the event or the assignment with this ID, and describe it."""
-    get = _get_assignment if decode_id(Prefix.ASSIGNMENT, request_id) else _get_event
-    with explain_not_found(
-        f"You did not publish an event with the ID {request_id!r}, or it has been deleted."
-    ):
-        return get(context, request_id, wait)
+    missing = f"You did not send an event with the ID {request_id!r}, or it has been deleted."
+    with explain_not_found(missing, _NO_RECEIPT_STEP):
+        if decode_id(Prefix.ASSIGNMENT, request_id):
+            return _get_assignment(context, request_id, wait)
+        load = partial(context.call, "events.get_receipt", {"event_id": request_id})
+        found = wait.run(load, decode_id(Prefix.EVENT, request_id))
+    if found.get("resumable"):  # The recipient may only be asleep, so the model should wait.
+        found |= {"status": "pending", "last_error": None}
+    has_ended = found["status"] not in OPEN_STATUSES
+    if has_ended and (found["correlation_id"] or "").startswith(ASK_PREFIX):
+        _dismiss_report(context, found["project"], request_id, found["status"])
+    has_task = load_task(context, request_id) is not None
+    if has_ended and has_task and may_claim and (task := claim_answered(context, request_id)):
+        return _add_task(found, task)
+    return _describe_receipt(context, found, has_task=has_task, shows_question=shows_question)
+
+
+def _add_task(found: dict[str, Any], task: Result) -> Result:
+    """Return an outcome together with the new lease of the task that has waited for it."""
+    outcome = {"event_id": task.pop("question_event_id"), "status": task.pop("question_status")}
+    step = _LOOP_STEP if _is_loop(found) else task["next"]
+    return outcome | task | {"next": f"You hold the task again, under this new lease. {step}"}
 
 
 def _find_receipt(context: ToolContext, event_id: str | None) -> Any:
@@ -218,44 +301,55 @@ class Wait:
         return self._started_at + min(seconds, self._seconds) - time.monotonic()
 
 
-def _get_event(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
-    path = {"event_id": event_id}
-    load = partial(context.call, "events.get_receipt", path)
-    found = wait.run(load, decode_id(Prefix.EVENT, event_id))
-    if found.get("resumable"):  # The recipient may only be asleep, so the model should wait.
-        found |= {"status": "pending", "last_error": None}
-    status, is_ask = found["status"], (found["correlation_id"] or "").startswith(ASK_PREFIX)
-    if status in OPEN_STATUSES:
-        step = _describe_pending(context, event_id)
-        if status == "pending" and found["last_error"]:
-            step = f"An attempt has failed (see last_error), and a retry will follow. {step}"
-    elif found["answered_by"]:
-        step = (
-            "A person answered. Follow the decision and value of the result in untrusted_content."
-        )
-    elif status == "completed":
-        step = _ANSWERED
-    elif status == "quarantined" and _is_loop(found["last_error"]):
-        step = _LOOP_STEP
-    else:
-        step = f"The event is {status} and has no result. Any reason is in untrusted_content."
-    if is_ask and status not in OPEN_STATUSES:
-        _dismiss_report(context, found["project"], event_id, status)
-    facts = ("event_id", "status", "recipient_id", "project", "attempts")
-    written = ("type", "correlation_id", "result", "progress", "last_error", "cancel_reason")
+def _describe_receipt(
+    context: ToolContext, found: dict[str, Any], *, has_task: bool, shows_question: bool
+) -> Result:
+    event_id, decision = found["event_id"], read_decision(found)
+    written = {name: found[name] for name in ("result", "progress", "cancel_reason")}
+    written["last_error"] = summarize_error(found["last_error"])
+    if shows_question and (has_task or decision):
+        load = partial(find_question_text, question_id=parse_id(Prefix.EVENT, event_id))
+        written["question"] = embed_json(context.run(load))
+    source = build_source("receipt", {"event_id": event_id, "shows_question": shows_question})
     return {
-        **{name: found[name] for name in facts},
-        **{name: found[name] for name in ("expiry_reason", "answered_by") if found[name]},
-        "untrusted_content": Untrusted.of(
-            {name: found[name] for name in written},
-            author=f"agent {found['recipient_id']}",
-            source=build_source("receipt", path),
-        ),
-        "next": step,
+        "event_id": event_id,
+        "status": found["status"],
+        "recipient_id": shows_question and found["recipient_id"],
+        "attempts": found["attempts"] > 1 and found["attempts"],
+        "decision": decision,
+        **{name: found[name] for name in ("answered_by", "expiry_reason")},
+        "untrusted_content": _wrap(written, source),
+        "next": _choose_step(context, found, decision, has_task=has_task),
     }
 
 
-def _get_assignment(context: ToolContext, assignment_id: str, wait: Wait, /) -> Result:
+def _wrap(written: dict[str, Any], source: tuple[str, str]) -> Untrusted | None:
+    content = drop_none(written)
+    return Untrusted.of(content, source=source) if content else None
+
+
+def _choose_step(
+    context: ToolContext, found: dict[str, Any], decision: str | None, *, has_task: bool
+) -> str:
+    event_id, status = found["event_id"], found["status"]
+    task_step = explain_task(context, load_task(context, event_id)) if has_task else ""
+    if status in OPEN_STATUSES:
+        step = f"There is no answer yet. {task_step or _describe_wait(event_id)}"
+        if status == "pending" and found["last_error"]:
+            step = f"An attempt has failed (see last_error), and a retry will follow. {step}"
+        return step + _describe_own_work(context)
+    if _is_loop(found):
+        step = _LOOP_STEP
+    elif decision or has_task:
+        step = explain_outcome(decision or status)
+    elif status == "completed":
+        step = _ANSWERED if found["result"] else "The recipient has completed it without a result."
+    else:
+        step = f"The event is {status} and has no result, so nothing was approved."
+    return f"{step} {task_step}".strip()
+
+
+def _get_assignment(context: ToolContext, assignment_id: str, wait: Wait) -> Result:
     load = partial(context.call, "coordination.get_assignment", {"assignment_id": assignment_id})
     found = wait.run(load, decode_id(Prefix.ASSIGNMENT, assignment_id))
     state, event_id = found["state"], found["event_id"]
@@ -263,45 +357,44 @@ def _get_assignment(context: ToolContext, assignment_id: str, wait: Wait, /) -> 
     if state != "assigned" and event_id is not None:
         _dismiss_report(context, found["project"], event_id, state)
     if state == "assigned":
-        step = _describe_pending(context, event_id)
+        step = f"There is no answer yet. {_describe_wait(event_id)}{_describe_own_work(context)}"
     elif state == "completed":
-        step = _ANSWERED
+        step = _ANSWERED if found["result"] else "The agent has completed it without a result."
     elif state == "unroutable" and found["reason"] == LOOP_REASON:
         step = _LOOP_STEP
     elif found["agent_id"] is None:
         step = "No agent can take this assignment. Call agents to see who has which capability."
     else:
-        step = f"The assignment is {state} and has no result. See reason in untrusted_content."
+        step = f"The assignment is {state} and has no result."
+    written = {name: found[name] for name in ("result", "reason")}
+    written |= {"progress": latest.get("progress")}
+    written |= {"last_error": summarize_error(latest.get("last_error"))}
     return {
         "assignment_id": assignment_id,
         "status": state,
         "recipient_id": found["agent_id"],
-        **{name: found[name] for name in ("event_id", "project")},
-        "untrusted_content": Untrusted.of(
-            {name: found[name] for name in ("result", "reason")}
-            | {name: latest.get(name) for name in ("progress", "last_error")},
-            author="the agents of this assignment",
-            source=build_source("receipt", {"event_id": assignment_id}),
-        ),
+        "event_id": event_id,
+        "untrusted_content": _wrap(written, build_source("receipt", {"event_id": assignment_id})),
         "next": step,
     }
 
 
-def _describe_pending(context: ToolContext, event_id: str) -> str:
-    """Return the next step while there is no answer."""
-    step = f"There is no answer yet. To wait, call receipt with event_id={event_id} and seconds."
-    if claimable := _count_own_work(context):
-        step += (
-            f" But first call claim, because your own inbox has {claimable} waiting. The other "
-            "agent may need your answer before it can give its own."
-        )
-    return step
+def _describe_wait(event_id: str) -> str:
+    return f"To wait, call receipt with event_id={event_id} and seconds."
 
 
-def _is_loop(error: dict[str, Any]) -> bool:
+def _describe_own_work(context: ToolContext) -> str:
+    """Advise against a wait while the inbox has work, because the recipient may be waiting too."""
+    count = _count_own_work(context)
+    return f" But first call claim, because your own inbox has {count} waiting." if count else ""
+
+
+def _is_loop(found: dict[str, Any]) -> bool:
     """Return whether the loop limit stopped an event, or a question that its agent then asked."""
-    return error["quarantine_reason"] == LOOP_REASON or is_loop_rejection(
-        error["code"], error["message"]
+    error = found["last_error"]
+    return found["status"] == "quarantined" and (
+        error["quarantine_reason"] == LOOP_REASON
+        or is_loop_rejection(error["code"], error["message"])
     )
 
 
@@ -310,7 +403,7 @@ def _count_own_work(context: ToolContext) -> int:
     if context.principal.kind is not PrincipalKind.AGENT:
         return 0
     try:
-        return count_claimable(context)
+        return int(load_counts(context)["claimable"])
     except RestanteError:  # The count is only a hint, and the call may already have sent a request.
         return 0
 

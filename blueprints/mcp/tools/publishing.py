@@ -10,8 +10,9 @@ from typing import Any
 from blueprints.mcp.tools import arguments
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure, describe_error
-from blueprints.mcp.tools.leases import Event, load_event
+from blueprints.mcp.tools.leases import load_event
 from blueprints.mcp.tools.results import Result
+from blueprints.model_text.events import Event
 from restante.errors import IdempotencyKeyReused, OutcomeUnknown, StaleClaim
 from restante.permissions.scopes import ScopeAction
 
@@ -81,8 +82,9 @@ def load_cause(context: ToolContext, lease: str | None) -> Event | None:
     except StaleClaim as error:
         raise ToolFailure(
             describe_error(error),
-            "Nothing was sent. Stop working on this event, because you no longer hold it. If you "
-            "completed it yourself and still need to send this message, omit lease.",
+            "Nothing was sent. Stop working on this event, because you no longer hold it. If it is "
+            "unfinished, claim will return it. If you completed it yourself and still need to "
+            "send this message, omit lease.",
         ) from None
 
 

@@ -13,24 +13,31 @@ import hashlib
 import json
 from base64 import urlsafe_b64encode
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from blueprints.mcp.tools.untrusted import Untrusted
+from blueprints.model_text.fields import drop_empty
+from blueprints.model_text.untrusted import WARNING, Untrusted
 
 Result = dict[str, Any]
-"""What a tool returns: JSON values, `Untrusted` content and a `LeaseList`. It always has `next`."""
+"""What a tool returns: JSON values, `Untrusted` content and a `LeaseList`. It always has `next`.
+
+The model does not get the fields that are None, false, zero or empty.
+"""
 
 RESULT_BYTES = 9_500
 PAGE_SIZE = 50
-"""The number of agents or rooms in one result."""
+"""The number of agents, rooms or listed events in one result."""
 PREVIEW_CHARACTERS = 64
 """A list is split before the content of its items is cut shorter than this."""
 INCOMPLETE = (
-    "This result is incomplete. Call read_more with each continuation, and join the parts of "
-    "untrusted_content into one JSON text. Then: "
+    "Content with a continuation is cut. Pass that to read_more if you need the rest, and before "
+    "you act on a request or an answer."
 )
+MORE_LEASES = "You hold more leases. To see them, call read_more with the last continuation."
+_SHARED_FIELDS = ("sender", "signed", "project")
+"""The fields that are said once, in `all_leases`, if several leases have the same value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,11 +49,10 @@ class LeaseList:
     has_more: bool = False
 
 
-def describe_next_page(page: Mapping[str, Any], last_step: str) -> Result:
-    """Return `next` and any `next_page_token` for a page of one of the API's lists."""
-    if (token := page["next_page_token"]) is None:
-        return {"next": last_step}
-    return {"next_page_token": token, "next": "For more, call the same tool with this page_token."}
+def describe_next_page(token: str | None, step: str) -> Result:
+    """Return `next` and any `next_page_token` for a page of a list."""
+    more = " For more, call the same tool with next_page_token as page_token." if token else ""
+    return {"next_page_token": token, "next": step + more}
 
 
 def build_source(tool: str, arguments: Mapping[str, Any]) -> tuple[str, str]:
@@ -91,16 +97,29 @@ def _fits(fields: Result) -> bool:
 
 def _cut(result: Result, characters: int, items: int) -> Result:
     """Keep `items` leases and `characters` of each content, and add continuations for the rest."""
-    fields = _cut_content(result, characters)
-    shown = []
-    if leases := result.get("leases"):
-        shown = fields["leases"] = [_cut_content(item, characters) for item in leases.items[:items]]
-        if leases.has_more or items < len(leases.items):
-            fields["continuation"] = leases.continuations[items - 1]
-    is_incomplete = any("continuation" in part for part in (fields, *shown))
-    step = fields.pop("next")  # It comes last.
-    fields["next"] = INCOMPLETE + step if is_incomplete else step
-    return fields
+    fields = _cut_content(drop_empty(result), characters)
+    steps, shown = [fields.pop("next")], []
+    if leases := fields.pop("leases", None):
+        shown = [_cut_content(item, characters) for item in leases.items[:items]]
+        fields = drop_empty({"all_leases": _take_shared(shown), "leases": shown}) | fields
+    if any("continuation" in part for part in (fields, *shown)):
+        steps.insert(0, INCOMPLETE)
+    if leases and (leases.has_more or items < len(leases.items)):
+        fields["continuation"] = leases.continuations[items - 1]
+        steps.append(MORE_LEASES)
+    has_content = any("untrusted_content" in part for part in (fields, *shown))
+    return drop_empty({"warning": has_content and WARNING, **fields, "next": " ".join(steps)})
+
+
+def _take_shared(items: Sequence[Result]) -> Result:
+    """Remove those `_SHARED_FIELDS` from several leases that are the same in all, and return them."""
+    shared = {}
+    for name in _SHARED_FIELDS if len(items) > 1 else ():
+        if name in items[0] and all(item.get(name) == items[0][name] for item in items):
+            shared[name] = items[0][name]
+            for item in items:
+                del item[name]
+    return shared
 
 
 def _cut_content(fields: Result, characters: int) -> Result:
@@ -108,22 +127,8 @@ def _cut_content(fields: Result, characters: int) -> Result:
     if content := fields.get("untrusted_content"):
         end = min(content.offset + characters, len(content.body))
         cut["untrusted_content"] = content.render(end)
+        if content.offset or end < len(content.body):
+            cut["part"] = f"characters {content.offset + 1} to {end} of {len(content.body)}"
         if end < len(content.body):
             cut["continuation"] = build_continuation(content, end)
     return cut
-
-
-def render_text(fields: Mapping[str, Any]) -> str:
-    """Render every field as `name: value`. An untrusted block starts on a line of its own."""
-    return "\n".join(_render_fields(fields))
-
-
-def _render_fields(fields: Mapping[str, Any]) -> Iterator[str]:
-    for name, value in fields.items():
-        if isinstance(value, list) and value and isinstance(value[0], dict):
-            for index, item in enumerate(value):
-                yield from (f"{name}[{index}]:", *_render_fields(item), "")
-        elif isinstance(value, str):
-            yield f"{name}:\n{value}" if "\n" in value else f"{name}: {value}"
-        else:
-            yield f"{name}: {json.dumps(value)}"

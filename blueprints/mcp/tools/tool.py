@@ -11,6 +11,7 @@ from typing import Any, get_type_hints
 from pydantic import ValidationError, create_model
 from pydantic.json_schema import GenerateJsonSchema, NoDefault
 
+from blueprints.api_common.fields import MAX_INT64
 from blueprints.api_common.parsing import parse_json_object
 from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS, Arguments
@@ -20,6 +21,8 @@ from blueprints.mcp.tools.results import Result
 from restante.errors import RestanteError
 
 _HINTS = ("readOnlyHint", "destructiveHint", "idempotentHint")
+_UNLISTED_LIMITS = ("minLength", "maxLength", "pattern")
+"""A model rarely breaks these, and the error then names them. Listing them would cost it tokens."""
 
 
 class Effect(Enum):
@@ -50,7 +53,9 @@ class _CompactSchema(GenerateJsonSchema):
 
 def _make_plain(schema: dict[str, Any], definitions: dict[str, Any]) -> dict[str, Any]:
     """Replace references and exclusive bounds, which some model providers reject."""
-    plain = dict(schema)
+    plain = {key: value for key, value in schema.items() if key not in _UNLISTED_LIMITS}
+    if plain.get("maximum") == MAX_INT64:
+        del plain["maximum"]
     if reference := plain.pop("$ref", None):
         plain |= definitions[reference.rpartition("/")[2]]
     if "exclusiveMinimum" in plain:

@@ -143,6 +143,19 @@ def find_question(session: Session, event_id: bytes, generation: int) -> str | N
     return session.scalar(query.filter_by(kind=TimelineKind.ASKED))
 
 
+def load_questions(session: Session, event_id: bytes) -> dict[int, bytes]:
+    """Return the ids of an event's questions by the generation that asked each, oldest first."""
+    query = select(EventHistory.generation, EventHistory.reason).order_by(EventHistory.generation)
+    found = session.execute(query.filter_by(event_id=event_id, kind=TimelineKind.ASKED))
+    return {row.generation: parse_id(Prefix.EVENT, row.reason) for row in found if row.reason}
+
+
+def list_resumed(session: Session, event_id: bytes) -> set[int]:
+    """Return the generations that an event got by a resumption, as far as its timeline reaches."""
+    query = select(EventHistory.generation).filter_by(event_id=event_id, kind=TimelineKind.RESUMED)
+    return set(session.scalars(query))
+
+
 def list_questions(session: Session, event_ids: Collection[bytes]) -> set[bytes]:
     """Return the ids of all questions that these events have waited for."""
     query = select(EventHistory.reason).filter_by(kind=TimelineKind.ASKED)

@@ -15,11 +15,12 @@ from datetime import datetime
 from sqlalchemy import bindparam, exists
 from sqlalchemy.orm import Session
 
-from restante.errors import NotFound
-from restante.inbox.events import lookup, rows
+from restante.errors import NotFound, StaleClaim
+from restante.ids import Prefix, encode_id
+from restante.inbox.events import lookup, rows, timeline
 from restante.inbox.events.indexes import without_index
 from restante.inbox.state import locks, ordering
-from restante.lifecycle import LockedEvent
+from restante.lifecycle import EventRow, LockedEvent, StaleReason
 from restante.models.inbox import InboxEvent, InboxOutage
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -54,6 +55,20 @@ def lock_for_settle(session: Session, callers: Mapping[bytes, Principal]) -> loc
     keys = ordering.lock_keys(session, ordering.key_ids(own), skip_locked=True)
     has_outage = any(row.has_outage for row in found[:1])
     return locks.LockedEvents({row.event_id: row for row in own}, keys, now, has_outage)
+
+
+def build_stale_claim(
+    session: Session, row: EventRow, generation: int, reason: StaleReason
+) -> StaleClaim:
+    """Return the error for a generation that has failed the fence.
+
+    It names the event's question if the holder of that generation cannot have seen its answer.
+    """
+    question_id = None
+    if row.question_id and reason in (StaleReason.RELEASED, StaleReason.RECLAIMED):
+        asked_at = max(timeline.load_questions(session, row.event_id), default=0)
+        question_id = encode_id(Prefix.EVENT, row.question_id) if asked_at >= generation else None
+    return StaleClaim(reason, row.claim_generation, generation, question_id)
 
 
 def get_own_event(

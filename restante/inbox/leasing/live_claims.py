@@ -15,7 +15,7 @@ from restante.inbox.events.lookup import RowWithPayload
 from restante.inbox.events.page_size import fit_page, stored_size
 from restante.inbox.events.rows import INBOX_TABLES
 from restante.inbox.leasing.claimed_event import SAVED_COLUMNS, serialize_held_event
-from restante.inbox.leasing.fence import get_own_event
+from restante.inbox.leasing.fence import build_stale_claim, get_own_event
 from restante.lifecycle import check_fence
 from restante.models.inbox import EventContent, InboxEvent, LeaseEntry
 from restante.models.types import AnySelect
@@ -24,6 +24,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.keyset import is_after
+from restante.storage.loading import count_rows
 
 
 class FoundClaim(NamedTuple):
@@ -36,7 +37,6 @@ class FoundClaim(NamedTuple):
 
     event: bytes
     stale: StaleClaim | None
-    cancel_requested: bool = False
 
 
 def get_claim(session: Session, agent: Principal, event_id: bytes, generation: int) -> FoundClaim:
@@ -52,8 +52,8 @@ def get_claim(session: Session, agent: Principal, event_id: bytes, generation: i
         raise NotFound
     row, now = event.row, database_now(session)
     if reason := check_fence(row, generation, now):
-        return FoundClaim(row.envelope, StaleClaim(reason, row.claim_generation, generation))
-    return FoundClaim(serialize_held_event(row, now), None, row.cancel_requested)
+        return FoundClaim(row.envelope, build_stale_claim(session, row, generation, reason))
+    return FoundClaim(serialize_held_event(row, now), None)
 
 
 def claimed_by(consumer: str) -> ColumnElement[bool]:
@@ -78,6 +78,13 @@ def load_live_events(
     """
     live = _select_live(recipient_id, projects, now)
     return _load(session, live.where(InboxEvent.claim_ref == claim_ref), now)
+
+
+def count_live_claims(session: Session, agent: Principal, consumer: str) -> int:
+    """Return how many live leases a consumer holds. Raises InsufficientScope."""
+    live = _select_live(agent.id, agent.require_any(ScopeAction.CLAIM), database_now(session))
+    own = live.where(claimed_by(consumer)).with_only_columns(LeaseEntry.sequence_number)
+    return count_rows(session, own.order_by(None))
 
 
 def list_live_claims(

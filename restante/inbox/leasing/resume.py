@@ -1,12 +1,16 @@
-"""Let a worker that was asleep or offline undo the lapse of its leases.
+"""Take back an event that nobody else has claimed: after a lapse, or after the answer to a question.
 
-Start with `resume_claim`. The fence does not change: a resumed lease has a new generation, like
-any other claim. It keeps its claim ID, so the request is safe to repeat at any time.
+Start with `resume_claim`, with which a worker that was asleep or offline undoes the lapse of its
+leases. The fence does not change: a resumed lease has a new generation, like any other claim. It
+keeps its claim ID, so the request is safe to repeat at any time.
+
+A lease that ended with a question is never resumed, because its holder has not seen the answer.
+`claim_answered` returns the event together with the answer instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
@@ -14,19 +18,34 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.inbox.events import failures, indexes, lapses, lookup, rows
+from restante.inbox.events import failures, indexes, lapses, lookup, rows, timeline
 from restante.inbox.events.lapses import Lapse
+from restante.inbox.events.lookup import RowWithPayload
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult
+from restante.inbox.leasing.claim_id import ClaimId
+from restante.inbox.leasing.claimed_event import serialize_held_event
 from restante.inbox.leasing.live_claims import load_live_events
-from restante.inbox.reading.summary import SummaryQuery, refresh_summaries
+from restante.inbox.leasing.lost_leases import select_compatible
+from restante.inbox.reading.questions import find_asker
+from restante.inbox.reading.summary import InboxSummary, SummaryQuery, refresh_summaries
 from restante.inbox.state import locks, ordering, reports, transitions
 from restante.inbox.state.append import lock_inboxes
 from restante.inbox.state.cancel import cancel_waiting
 from restante.inbox.state.locks import LockedEvents
 from restante.inbox.state.transitions import Change, NewLease
-from restante.lifecycle import ATTEMPTS_EXHAUSTED, EventRow, LockedEvent, State, Trigger, has_passed
+from restante.lifecycle import (
+    ATTEMPTS_EXHAUSTED,
+    ClaimEnd,
+    EventRow,
+    LockedEvent,
+    State,
+    Trigger,
+    effective_state,
+    has_passed,
+)
 from restante.models.inbox import EventCopy, InboxEvent, LeaseEntry
 from restante.models.types import not_null
 from restante.permissions.principal import AnsweredByPeople, Principal
@@ -79,12 +98,112 @@ def resume_claim(
     if agent.answered_by_people:
         raise AnsweredByPeople
     claim = Claim(agent, request)
-    found = _locate_claim(session, claim)
+    _resume(session, claim, _locate_claim(session, claim), runs)
+    events = load_live_events(
+        session, agent.id, request.projects, database_now(session), claim_ref=claim.id.ref
+    )
+    return ClaimResult(events=events, claim_id=claim.id.text, spent=not events)
+
+
+def resume_event(
+    session: Session, agent: Principal, request: ClaimOptions, event_id: bytes, generation: int
+) -> ClaimResult:
+    """Resume one lease like `resume_claim`, for a holder that does not know the ID of its claim.
+
+    Returns:
+        The event, if the lease of `generation` is live now. It may have been resumed before.
+
+    Raises:
+        AnsweredByPeople: People answer the inbox.
+    """
+    if agent.answered_by_people:
+        raise AnsweredByPeople
+    claim = Claim(agent, request)
+    result = ClaimResult(claim_id=claim.id.unused_text)
+    for row in _locate_events(session, claim, [event_id]):
+        if row.claim_ref and _is_same_claim(session, row, generation):
+            claim.id = ClaimId(claim.id.text, row.claim_ref)
+            _resume(session, claim, [row], ClaimRuns({event_id: generation}))
+            result.events = _load_if_held(session, claim, event_id)
+    return result
+
+
+def claim_answered(
+    session: Session, agent: Principal, request: ClaimOptions, question_id: bytes
+) -> ClaimResult:
+    """Claim the event that has waited for a question, unless it was claimed since the answer.
+
+    This is an ordinary claim of one event, so the agent's limits apply. A repeat with the same
+    `claim_id` returns the event again.
+
+    Raises:
+        AnsweredByPeople: People answer the inbox.
+    """
+    if agent.answered_by_people:
+        raise AnsweredByPeople
+    claim, asker = Claim(agent, request), find_asker(session, agent, question_id)
+    found = _locate_events(session, claim, [asker.event_id]) if asker else []
+    summary = _lock_limits(session, claim)
+    result = ClaimResult(claim_id=claim.id.unused_text)
+    for row in locks.lock_rows(session, found).values():
+        now = database_now(session)
+        if _has_new_answer(row, question_id, now) and _may_take(session, claim, summary, row):
+            end = claim.lease_end(now)
+            lease = NewLease(request.consumer or "", claim.id.ref, now, end, request.resumable)
+            change = Change(row, Trigger.CLAIM, State.CLAIMED, end, lease)
+            transitions.change_states(session, [change], {}, now)
+            if summary.throttle.limit is not None:
+                save_throttle(session, agent.id, summary.throttle.add(1, now))
+        if events := _load_if_held(session, claim, row.event_id):
+            result = ClaimResult(events=events, claim_id=claim.id.text)
+    return result
+
+
+def _lock_limits(session: Session, claim: Claim) -> InboxSummary:
+    """Return the agent's limits and counts. The count of claims per hour is locked, if it has one."""
+    agent_id = claim.agent.id
+    query = SummaryQuery(agent_id, claim.request.projects, count_in_flight=True)
+    summary = refresh_summaries(session, [query], run_timers=False)[agent_id]
+    if summary.throttle.limit is None:
+        return summary
+    return summary._replace(throttle=lock_throttles(session, [agent_id])[agent_id])
+
+
+def _has_new_answer(row: EventRow, question_id: bytes, now: datetime) -> bool:
+    """Return whether this question has ended an event's wait, and no claim has followed."""
+    is_claimable = row.state == effective_state(row, now) == State.CLAIMABLE
+    return is_claimable and (row.question_id, row.claim_ended_by) == (question_id, ClaimEnd.ASKED)
+
+
+def _may_take(session: Session, claim: Claim, summary: InboxSummary, row: EventRow) -> bool:
+    limit, consumer = min(summary.allowance, 1), claim.request.consumer or ""
+    return limit > 0 and bool(
+        select_compatible(session, [row], limit, consumer=consumer, taken=()).events
+    )
+
+
+def _is_same_claim(session: Session, row: EventRow, generation: int) -> bool:
+    """Return whether only resumptions have raised an event's generation since `generation`."""
+    resumed = timeline.list_resumed(session, row.event_id)
+    later = range(generation + 1, row.claim_generation + 1)
+    return 0 < generation <= row.claim_generation and all(number in resumed for number in later)
+
+
+def _load_if_held(session: Session, claim: Claim, event_id: bytes) -> list[bytes]:
+    """Return a list with the event as JSON if the claim holds its live lease, or an empty list."""
+    row, now = lookup.get_event(session, event_id, RowWithPayload).row, database_now(session)
+    is_held = row.claim_ref == claim.id.ref and effective_state(row, now) is State.CLAIMED
+    return [serialize_held_event(row, now)] if is_held else []
+
+
+def _resume(session: Session, claim: Claim, found: Sequence[EventRow], runs: ClaimRuns) -> None:
+    """Resolve the lapses that a claim has among these events."""
+    agent, request = claim.agent, claim.request
     # An event that leaves quarantine changes the inbox row, which is first in the lock order.
     # Other resumptions must not wait for an application that publishes to the inbox.
     needs_inbox = _has_last_attempt(found)
     if needs_inbox and lock_inboxes(session, [agent.id])[agent.id].closed:
-        return ClaimResult(claim_id=claim.id.text, spent=True)
+        return
     locked = locks.lock_events(session, found)
     if not needs_inbox and _has_last_attempt(locked.rows.values()):
         raise RetryTransaction  # Another worker has just claimed one of the events.
@@ -99,10 +218,6 @@ def resume_claim(
             free -= 1
     if estimates := context(session).in_flight:
         estimates.record(agent.id, summary.max_in_flight - free, summary.max_in_flight)
-    events = load_live_events(
-        session, agent.id, request.projects, locked.now, claim_ref=claim.id.ref
-    )
-    return ClaimResult(events=events, claim_id=claim.id.text, spent=not events)
 
 
 def report_overdue_quarantines(session: Session) -> None:
@@ -121,13 +236,18 @@ def _locate_claim(session: Session, claim: Claim) -> list[EventRow]:
     # In this order, a lease that a timer ends meanwhile is found among the lapses.
     event_ids = set(session.scalars(leased))
     event_ids.update(lapse.event_id for lapse in lapses.list_lapses(session, *claim.key))
-    project_ids = {project.id for project in claim.request.projects}
+    return _locate_events(session, claim, event_ids)
+
+
+def _locate_events(session: Session, claim: Claim, event_ids: Collection[bytes]) -> list[EventRow]:
+    """Find those of the events that are in the agent's inbox, in the request's projects."""
+    allowed = {(claim.agent.id, project.id) for project in claim.request.projects}
     found = (
         session.execute(_LOCATE.where(InboxEvent.event_id.in_(sorted(event_ids))))
         if event_ids
         else ()
     )
-    return [EventRow(*row) for row in found if row.project_id in project_ids]
+    return [EventRow(*row) for row in found if (row.recipient_id, row.project_id) in allowed]
 
 
 def _has_last_attempt(events: Iterable[EventRow]) -> bool:

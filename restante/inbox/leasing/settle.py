@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
+from restante.errors import NotFound, PayloadTooLarge, RestanteError
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import indexes, lapses, rows, timeline
 from restante.inbox.events.answered_by import AnsweredBy
@@ -411,7 +411,7 @@ def _refuse(
         state = lifecycle.effective_state(row, locked.now)
         reason = lifecycle.STALE_REASONS.get(state, StaleReason.NEVER_CLAIMED)
     record_metric_now(session, EngineMetric.STALE_SETTLE, type(settlement).__name__.lower(), reason)
-    return StaleClaim(reason, row.claim_generation, generation)
+    return fence.build_stale_claim(session, row, generation, reason)
 
 
 def _was_acked_by(row: EventRow, generation: int) -> bool:

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from sqlalchemy import LargeBinary, String, func, select
 
-from blueprints.mcp.resources import PENDING_URI
 from restante.bulk.runner import BatchConflict, run_batch
 from restante.erasure import agents
 from restante.ids import Prefix, decode_id
@@ -29,7 +28,7 @@ from tests.blueprints.support.erasure import (
     marked,
 )
 from tests.blueprints.support.events import settle
-from tests.blueprints.support.mcp import call_tool, send
+from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.problems import pointers
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT
@@ -383,7 +382,11 @@ def test_erased_events_can_be_read_over_every_protocol(
     results: list[Any] = [client.get(task), client.call("ListTasks", includeArtifacts=True)]
     results += [call_tool(bob, "receipt", event_id=event["event_id"]) for event in events]
     results += [call_tool(bob, "receipt", event_id=work["assignment_id"])]
-    results += [call_tool(alice, "held"), call_tool(bob, "claim", limit=5)]
+    results += [
+        call_tool(alice, "inbox"),
+        call_tool(alice, "held"),
+        call_tool(bob, "claim", limit=5),
+    ]
     assert not any(result.get("isError") for result in results)
     for lease in leases:
         results.append(call_tool(alice, "ack", lease=lease["lease"], result=MARKER))
@@ -391,7 +394,6 @@ def test_erased_events_can_be_read_over_every_protocol(
     for response in (
         *(caller.get("A/inbox") for caller in (alice, bob)),
         *(alice.get(f"A/inbox/{event['event_id']}") for event in events),
-        send(alice, "resources/read", {"uri": PENDING_URI}),
     ):
         assert (response.status_code, "error" in response.json) == (200, False), response.text
         results.append(response.text)

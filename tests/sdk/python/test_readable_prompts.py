@@ -9,7 +9,7 @@ from collections.abc import Callable
 import orjson
 import pytest
 
-from blueprints.mcp.tools.untrusted import Untrusted
+from blueprints.model_text.untrusted import Untrusted
 from restante_agent import untrusted
 from tests.support.paths import ROOT
 from tests.support.programs.unavailable import run, skip_if_unavailable

@@ -67,6 +67,7 @@ class LeaseKeeper:
         self._client, self._watchdog, self._consumer = client, watchdog, consumer
         self._lease_seconds, self._idle_seconds = lease_seconds, idle_seconds
         self._leases: dict[str, _Lease] = {}
+        self.can_claim = False  # Known after `recover`.
         self._recovering, self._recovered = anyio.Lock(), False
         self._unanswered_claims: dict[str, float] = {}  # When to look for each one's leases.
         self._awake_time, self._resuming = Stopwatch(), anyio.Lock()
@@ -80,6 +81,7 @@ class LeaseKeeper:
             if not self._recovered:
                 with suppress(InsufficientScope, InvalidScope):  # This agent cannot hold leases.
                     await self._client.leases.release_all(consumer=self._consumer)
+                    self.can_claim = True
                 self._recovered = True
 
     @asynccontextmanager
@@ -97,17 +99,19 @@ class LeaseKeeper:
             raise
         del self._unanswered_claims[claim_id]
 
-    def list_resumed(self, message: bytes) -> list[str]:
-        """Return `<event_id>:<first generation>:<generation>` for the resumed leases in a message."""
-        return [
-            f"{event_id}:{lease.first_generation}:{lease.generation}"
+    def list_resumed(self, message: bytes) -> dict[str, str]:
+        """Return `<first generation>:<generation>` for a message's resumed leases, by event ID."""
+        return {
+            event_id: f"{lease.first_generation}:{lease.generation}"
             for event_id, lease in self._leases.items()
             if lease.generation != lease.first_generation and event_id.encode() in message
-        ]
+        }
 
     def add(self, handles: Sequence[str], claim_id: str, since: float) -> None:
-        """Keep the leases of a claim that was sent at the time `since`."""
+        """Keep the leases of a claim that was sent at the time `since`. Known ones stay as they are."""
         for event_id, generation in map(_parse_handle, handles):
+            if event_id in self._leases and generation <= self._leases[event_id].generation:
+                continue
             lease = _Lease(claim_id, generation, generation, self._awake_time.read())
             self._leases[event_id] = lease
             lease.extend(since, self._lease_seconds)

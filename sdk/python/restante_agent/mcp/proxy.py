@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Any
@@ -35,6 +35,8 @@ RESTORE_ATTEMPTS = 2
 """The proxy of a parallel call can hold the same lease, and exit during the first attempt."""
 RECONNECT_SECONDS = 2.0
 METHOD_NOT_FOUND, INTERNAL_ERROR = -32601, -32603
+_ANSWER_TOOLS = ("ask", "receipt")
+"""The tools that can return an answer together with a new lease for the event that asked."""
 _VERSION_KEY = "io.modelcontextprotocol/protocolVersion"
 _PLAIN_HEADER = re.compile(r"(?!=\?base64\?)[!-~]+")
 _LIST_TOOLS = b'{"jsonrpc": "2.0", "id": 0, "method": "tools/list"}'
@@ -147,28 +149,32 @@ class Proxy:
         if message.tool == "held":  # Listing a lease does not count as using it.
             await leases.add_unanswered()
             return await self._post(message)
+        may_claim = message.tool in _ANSWER_TOOLS and leases.can_claim
+        post = self._post_claim if may_claim else self._post
+        resumed = leases.list_resumed(message.text)
         while True:
-            resumed = leases.list_resumed(message.text)
-            text, response = await self._post(message, [("resumed", item) for item in resumed])
-            report = _get_lease_report(response)
-            if not _is_lease_refused(response):
+            text, response = await post(message, _build_resumed(resumed))
+            if not (refused := _get_lease_report(response).get("refused")):
                 break
-            # The machine may have slept during the call. A refused call has changed nothing.
-            await leases.resume_expired(refused=report["ended"])
-            if set(leases.list_resumed(message.text)) <= set(resumed):
+            # The machine may have slept during the call. A refused lease is unchanged.
+            await leases.resume_expired(refused=refused)
+            if (latest := resumed | leases.list_resumed(message.text)) == resumed:
                 break
-        leases.update(report)
+            resumed = latest
+        leases.update(_get_lease_report(response))
         # An earlier proxy may have released the lease at its exit. A claim ID restores it.
         for _ in range(RESTORE_ATTEMPTS):
-            if _is_lease_refused(response):
-                text, response = await self._post_claim(message)
+            if _get_lease_report(response).get("refused"):
+                text, response = await self._post_claim(message, _build_resumed(resumed))
         return text, response
 
-    async def _post_claim(self, message: Message) -> tuple[bytes, dict[str, Any]]:
+    async def _post_claim(
+        self, message: Message, query: Sequence[tuple[str, str]] = ()
+    ) -> tuple[bytes, dict[str, Any]]:
         """Forward a call that may take leases, and keep them."""
         async with self._leases.claiming() as claim_id:
             sent_at = elapsed_seconds()
-            text, response = await self._post(message, [("claim_id", claim_id)])
+            text, response = await self._post(message, [*query, ("claim_id", claim_id)])
             self._leases.add(_get_lease_report(response).get("held", ()), claim_id, sent_at)
         return text, response
 
@@ -233,8 +239,8 @@ def _get_lease_report(response: dict[str, Any]) -> dict[str, Any]:
     return _as_object(meta.get("restante/leases"))
 
 
-def _is_lease_refused(response: dict[str, Any]) -> bool:
-    return bool(_get_lease_report(response).get("ended") and response["result"].get("isError"))
+def _build_resumed(resumed: Mapping[str, str]) -> list[tuple[str, str]]:
+    return [("resumed", f"{event_id}:{generations}") for event_id, generations in resumed.items()]
 
 
 def _as_object(value: object) -> dict[str, Any]:

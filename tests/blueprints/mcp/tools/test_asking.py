@@ -55,7 +55,7 @@ def test_answer_within_the_wait_is_returned_and_not_delivered_again(
     assert (asked["status"], model.content(asked)["result"]) == ("completed", HOSTILE * 200)
     assert len(timeouts) == 1
     assert timeouts[0] <= 3
-    assert model.ok("claim")["leases"] == []
+    assert model.claim_all() == []
 
 
 @both_ways
@@ -101,7 +101,7 @@ def test_failure_arrives_once_with_its_reason(
         assert "has no result" in fetch(model, asked, seconds=55)["next"]
     else:
         assert "ended without an answer" in model.claim()["note"]
-    assert model.ok("claim")["leases"] == []
+    assert model.claim_all() == []
 
 
 def test_receipt_leaves_a_report_that_ask_did_not_request(
@@ -183,7 +183,7 @@ def test_ask_with_a_key_is_sent_once(
     answer(reviewer, 7)
     assert model.content(model.ok("ask", **call))["result"] == 7
     assert "new idempotency_key" in model.fails("ask", **call | {"payload": {"n": 2}})
-    assert reviewer.ok("claim")["leases"] == []
+    assert reviewer.claim_all() == []
 
 
 @both_ways
@@ -247,7 +247,7 @@ def test_late_report_names_the_request_the_task_and_the_last_error(
     alice.publish(alice)
     task = model.claim()
     asked = model.ok("ask", payload={}, seconds=0, lease=task["lease"], **target)
-    while leases := reviewer.ok("claim")["leases"]:
+    while leases := reviewer.claim_all():
         reviewer.ok("release", lease=leases[0]["lease"], error="THEIRS is down", delay_seconds=0)
     report = model.claim()
     assert report["request_event_id"] == asked["event_id"]

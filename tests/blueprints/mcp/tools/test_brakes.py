@@ -34,7 +34,7 @@ def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
     lease = other.claim()
     assert other.content(lease)["causation_id"] == cause_id
     assert "The loop limit stopped" in send(other, lease["lease"], "alice")["next"]
-    assert model.ok("claim")["leases"] == []
+    assert model.claim_all() == []
 
 
 def test_throttled_claim_says_when_to_return(

@@ -43,7 +43,7 @@ def test_project_option_limits_a_claim(world: World, ci: Caller) -> None:
         ToolCaller(agent, "project=other"),
         ToolCaller(agent, "project=other&project=main"),
     )
-    assert elsewhere.ok("claim")["leases"] == []
+    assert elsewhere.claim_all() == []
     assert both.claim()["project"] == "main"
 
 
@@ -194,7 +194,7 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
         "blueprints.api_common.call.ApiRequest.is_client_gone", lambda _: bool(timeouts)
     )
     for _ in ("leaves during the wait", "has left before the first attempt"):
-        assert model.ok("claim", seconds=55)["leases"] == []
+        assert model.claim_all(seconds=55) == []
     assert alice.get("A/inbox/stats").json["claimable"] == 1
 
 

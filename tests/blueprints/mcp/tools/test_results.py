@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from blueprints.mcp.tools.results import RESULT_BYTES, build_source, fit, render_text
-from blueprints.mcp.tools.untrusted import Untrusted
+from blueprints.model_text.untrusted import Untrusted
 from tests.blueprints.support.mcp import build_request
 from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, read_block
 from tests.support.world import Caller

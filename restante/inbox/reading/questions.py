@@ -1,0 +1,60 @@
+"""Look up the questions that an agent has asked, and the events that have waited for them."""
+
+from __future__ import annotations
+
+import orjson
+from sqlalchemy.orm import Session
+
+from restante.ids import Prefix, decode_id
+from restante.inbox.events import lookup, timeline
+from restante.inbox.events.answered_by import load_answers
+from restante.inbox.events.lookup import RowWithPayload, StoredRow
+from restante.lifecycle import STATUS_BY_STATE
+from restante.permissions.principal import Principal
+
+DELETED = "deleted"
+"""The outcome of a question that retention has removed."""
+
+
+def find_asker(session: Session, agent: Principal, question_id: bytes) -> StoredRow | None:
+    """Return the agent's event that has asked this question, as its latest or an earlier one."""
+    question = _find_own(session, agent, question_id, StoredRow)
+    cause = question and orjson.loads(question.envelope)["causation_id"]
+    asker_id = decode_id(Prefix.EVENT, cause or "")
+    if asker_id is None or question_id not in timeline.list_questions(session, [asker_id]):
+        return None
+    asker = lookup.load_events(session, [asker_id], StoredRow).get(asker_id)
+    return asker.row if asker else None
+
+
+def find_question_text(session: Session, agent: Principal, question_id: bytes) -> bytes | None:
+    """Return as JSON text what is left of a question that the agent has published.
+
+    That is its payload until it is completed. After a person's answer, it is the start of its text.
+    """
+    question = _find_own(session, agent, question_id, RowWithPayload)
+    if question is None:
+        return None
+    answer = load_answers(session, [question_id]).get(question_id)
+    return question.payload if answer is None else orjson.dumps(answer.summary)
+
+
+def load_outcomes(session: Session, event_id: bytes) -> dict[bytes, str]:
+    """Return how an event's questions have ended, by their ids and oldest first.
+
+    An outcome is a person's decision, or else the question's status, or `DELETED`.
+    """
+    ids = list(timeline.load_questions(session, event_id).values())
+    outcomes = dict.fromkeys(ids, DELETED)
+    found = lookup.load_events(session, ids, StoredRow)
+    outcomes |= {id_: STATUS_BY_STATE[question.state] for id_, question in found.items()}
+    return outcomes | {id_: answer.decision for id_, answer in load_answers(session, ids).items()}
+
+
+def _find_own(
+    session: Session, agent: Principal, event_id: bytes, row_type: type[lookup.RowT_co]
+) -> lookup.RowT_co | None:
+    event = lookup.load_events(session, [event_id], row_type).get(event_id)
+    if event is None or orjson.loads(event.row.envelope)["producer"]["id"] != agent.public_id:
+        return None
+    return event.row
