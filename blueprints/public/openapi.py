@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from flask import Blueprint, Flask, Response, current_app
-from orjson import OPT_INDENT_2, dumps, loads
+from orjson import dumps, loads
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
@@ -291,9 +291,7 @@ that it receives, even if signing is optional.
 @requires(public("documentation"))
 def openapi() -> Response:
     """Serve the OpenAPI document."""
-    response = Response(
-        dumps(get_document(current_app), option=OPT_INDENT_2), mimetype="application/json"
-    )
+    response = Response(dumps(get_document(current_app)), mimetype="application/json")
     return require_revalidation(response)
 
 

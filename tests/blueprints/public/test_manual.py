@@ -114,7 +114,7 @@ def test_page_has_security_headers(client: FlaskClient) -> None:
         "/docs/none",
         "/docs/../config",
         "/docs/%2e%2e/README",
-        "/docs/how-to/write-an-agent.md",
+        "/docs/how-to/write-an-agent.html",
         "/docs/requirements",
     ],
 )

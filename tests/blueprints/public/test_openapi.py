@@ -30,6 +30,7 @@ PAGES = {
     "/docs",
     "/docs/<path:name>",
     "/docs/search",
+    "/llms.txt",
     "/oauth/authorize",
     "/problems",
     "/problems/<slug>",
@@ -389,3 +390,7 @@ def test_public_pages_have_no_broken_links(app: Flask) -> None:
 def test_unknown_problem_page_returns_404(app: Flask) -> None:
     response = app.test_client().get("/problems/no-such-thing")
     assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
+
+
+def test_document_is_served_without_indentation(app: Flask) -> None:
+    assert b"\n" not in app.test_client().get("/api/v1/openapi.json").data

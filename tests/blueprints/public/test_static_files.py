@@ -42,7 +42,9 @@ def test_file_is_compressed_only_if_the_client_accepts_gzip(world: World, name: 
         "/static/img/icons.svg",
         "/api/v1/openapi.json",
         "/docs/how-to/deploy",
+        "/docs/how-to/deploy.md",
         "/docs/images/console.png",
+        "/llms.txt",
         "/problems",
     ],
 )

@@ -31,6 +31,7 @@ PUBLIC_RULES = {
     "/health/live",
     "/health/ready",
     "/in/<source_id>",
+    "/llms.txt",
     "/metrics",
     "/oauth/authorize",
     "/oauth/device_authorization",

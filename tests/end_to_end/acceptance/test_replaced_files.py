@@ -20,6 +20,7 @@ PAGES = (
     *("/overview", "/events", "/audit", "/account", "/account/passkeys/new"),
     *("/docs/how-to/deploy", "/docs/search?q=backup", "/docs/images/architecture.svg"),
     *("/static/css/base.css", "/api/docs", "/api/v1/openapi.json"),
+    *("/llms.txt", "/docs/how-to/deploy.md"),
 )
 
 

@@ -49,7 +49,7 @@ for module in (app, restante, restante_agent):
     assert Path(sys.prefix) in Path(module.__file__).parents, module.__file__
 client = app.create_app().test_client()
 paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/css/manual.css"]
-paths.append("/static/vendor/scalar-LICENSE")
+paths += ["/static/vendor/scalar-LICENSE", "/llms.txt", "/docs/README.md"]
 for path in (*paths, "/docs", "/docs/get-started/quickstart", "/docs/images/console.png"):
     assert client.get(path).status_code == 200, path
 assert client.post("/mcp", json={}).status_code == 401
