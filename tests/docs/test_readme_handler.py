@@ -1,60 +1,91 @@
-"""Run the README's handler on the demo, and answer its question in the console."""
+"""Follow the README's steps after the listener: the handler, a connected model and a question."""
 
 from __future__ import annotations
 
 import json
-import re
+import os
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from restante_agent import Agent, Ask
-from restante_agent.testing import make_delivery
-from tests.docs.checkout import serve_demo
+from tests.docs.checkout import Checkout, serve_demo
 from tests.docs.pages import blocks
-from tests.docs.review_tutorial import sign_in, start_script
+from tests.docs.review_tutorial import sign_in, start_script, wait_for_log
 from tests.end_to_end.browser.live_demo import reload_until_visible
+from tests.sdk.python.mcp.mcp_client import read_field
 from tests.support.paths import ROOT
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.scripted_model import Script, scripted_model
 
 QUESTION, REPLY = "Send this reply?", "Hello to you too."
-BLOCKS = list(blocks(ROOT / "README.md"))
+README = ROOT / "README.md"
+BLOCKS = list(blocks(README))
 (PROGRAM,) = (block for block in BLOCKS if block.language == "python")
+RUN, CONNECT, ASK = (
+    block.text
+    for block in BLOCKS
+    if block.options.get("tested-by") == "tests/docs/test_readme_handler.py"
+)
 
 
-def test_handler_asks_first_and_replies_only_if_accepted(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(Agent, "run", lambda _: None)
-    names: dict[str, Any] = {}
-    exec(PROGRAM.text, names)  # noqa: S102 - The README's own example.
-    handle = names["handle"]
-    asked = handle(make_delivery({}))
-    assert asked == Ask("approvals", {"text": QUESTION, "proposal": REPLY})
-    assert handle(make_delivery({}, answer="accept", question=asked)) == {"reply": REPLY}
-    assert handle(make_delivery({}, answer="decline", question=asked)) == {"reply": None}
-    _, accepted, declined = capsys.readouterr().out.splitlines()
-    assert REPLY in accepted
-    assert "decline" in declined
+def run_as_producer(stack: ExitStack, checkout: Checkout, words: str) -> Any:
+    script = f". instance/demo-producer.env; .venv/bin/restante-agent {words} --json"
+    command = start_script(stack, checkout, script)
+    assert command.popen.wait(60) == 0
+    return json.loads(command.log.read_text())
 
 
-@pytest.mark.long_simulation(reason="starts a demo, an agent and a browser")
-def test_handler_completes_the_event_with_the_accepted_reply(tmp_path: Path) -> None:
-    command = BLOCKS[BLOCKS.index(PROGRAM) + 1]
+def test_readme_has_at_most_150_lines() -> None:
+    assert len(README.read_text().splitlines()) <= 150
+
+
+def test_handler_prints_the_event_and_replies(tmp_path: Path) -> None:
     (tmp_path / PROGRAM.options["file"]).write_text(PROGRAM.text)
     with serve_demo(tmp_path) as checkout, ExitStack() as stack:
-        start_script(stack, checkout, command.text)
-        phone = sign_in(stack, checkout)
-        page = phone.page
-        page.goto("/questions")
-        reload_until_visible(page.get_by_role("link", name=QUESTION))
-        phone.accept("/questions", QUESTION, REPLY)
+        wait_for_log(start_script(stack, checkout, RUN), '#1 greeting "Welcome"')
+        answer = run_as_producer(stack, checkout, "ask --to demo-agent --type greeting Hello")
+    assert answer == {"reply": REPLY}
 
-        page.goto("/events?recipient=demo-agent&status=completed")
-        link = reload_until_visible(page.get_by_role("link", name="Welcome")).get_attribute("href")
-        (event_id,) = re.findall(r"evt_\w+", link or "")
-        show = f". instance/demo-producer.env; .venv/bin/restante-agent receipt {event_id} --json"
-        receipt = start_script(stack, checkout, show)
-        assert receipt.popen.wait(60) == 0
-        assert json.loads(receipt.log.read_text())["result"] == {"reply": REPLY}
+
+@pytest.mark.timeout(400)
+@pytest.mark.long_simulation(reason="starts a demo, a browser and Claude Code")
+def test_connected_claude_code_completes_the_waiting_event(tmp_path: Path) -> None:
+    claude = skip_if_unavailable(launch.install_claude_code)
+    home = tmp_path / "home"
+    home.mkdir()
+    event_ids = []
+
+    def script() -> Script:
+        claimed = yield "claim", {}
+        event_ids.append(read_field(claimed, "event_id"))
+        yield "ack", {"lease": read_field(claimed, "lease"), "result": REPLY}
+
+    with serve_demo(tmp_path) as checkout, ExitStack() as stack, scripted_model(script()) as model:
+        variables = launch.Session(home, model.url, {}).environment(
+            **launch.claude_code_variables(model.url),
+            PATH=os.pathsep.join([str(claude.parent), os.environ["PATH"]]),
+        )
+        reader = replace(checkout, environment=variables)
+        log_in, connect_and_prompt = CONNECT.split("\n", 1)
+        sign_in(stack, checkout).approve_login(start_script(stack, reader, log_in))
+        assert start_script(stack, reader, connect_and_prompt).popen.wait(120) == 0
+        assert model.finished
+        receipt = run_as_producer(stack, checkout, f"receipt {event_ids[0]}")
+    assert (receipt["status"], receipt["result"]) == ("completed", REPLY)
+
+
+@pytest.mark.long_simulation(reason="starts a demo and a browser")
+def test_question_prints_the_accepted_reply(tmp_path: Path) -> None:
+    with serve_demo(tmp_path) as checkout, ExitStack() as stack:
+        ask = start_script(stack, checkout, ASK)
+        phone = sign_in(stack, checkout)
+        phone.page.goto("/questions")
+        reload_until_visible(phone.page.get_by_role("link", name=QUESTION))
+        phone.accept("/questions", QUESTION, REPLY)
+        assert ask.popen.wait(60) == 0
+        assert '"accept"' in ask.tail()
+        assert REPLY in ask.tail()
