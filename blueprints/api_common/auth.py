@@ -310,9 +310,7 @@ def check_unsigned(request: Request, principal: Principal) -> None:
         raise errors.SignatureMissing(
             "This tenant requires signed write requests (RFC 9421). Sign the request with the "
             "`signing_key_id` and `signing_key` that POST /oauth/token returned with its access "
-            "token. The current SDKs do this for you, and the agent's Connect tab in the console "
-            "has a script for curl. A tenant admin can also turn off 'Require signed write "
-            "requests' in Settings."
+            "token. The current SDKs do this for you."
         )
 
 

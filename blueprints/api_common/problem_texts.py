@@ -28,7 +28,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "a chunk is malformed, the `Host` header is missing, or the body length is declared twice. "
         "The server closed the connection without processing the request.",
         "Send the request with an HTTP client library. If you already use one, check whether a "
-        "proxy changes the request. The server log has the exact cause.",
+        "proxy changes the request. The server's administrator can find the exact cause in "
+        "the log.",
     ),
     "uri-too-long": ProblemText(
         "The request line, which contains the method and the URL, is longer than 4,094 bytes. The "
@@ -62,7 +63,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "removed. A stream ticket works only once. It expires after 30 seconds, or earlier if its "
         "access token expires.",
         "Get a new access token from `POST /oauth/token`, or a new stream ticket, and retry. If "
-        "you cannot get a token, ask a tenant administrator to check your credentials.",
+        "you cannot get a token, ask a tenant administrator to check your credentials. `/llms.txt` "
+        "shows a token request with curl.",
     ),
     "insufficient-scope": ProblemText(
         "The access token is valid, but it lacks a scope that this request requires.",
@@ -76,7 +78,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "The resource was not found. The server returns the same response if the resource belongs "
         "to another tenant, another agent, or a project that the token does not cover.",
         "Check the URL and the ID. If both are correct, check which agent the token belongs to and "
-        "which scopes it has.",
+        "which scopes it has. `/llms.txt` shows the URLs of the main requests.",
     ),
     "method-not-allowed": ProblemText(
         "The URL exists, but it does not support this HTTP method.",

@@ -47,6 +47,14 @@ _OLD_SDK_DETAIL = (
     "The signing-keys endpoints no longer exist. Upgrade the SDK, or sign with the `signing_key_id` "
     "and `signing_key` that POST /oauth/token returns with each access token."
 )
+_UNKNOWN_PATH_DETAIL = (
+    "The server has nothing at this path. /llms.txt shows the main requests and links to the "
+    "guides. /api/v1/openapi.json describes every endpoint, but is very long."
+)
+_SIGNING_GUIDES = (
+    "/llms.txt has a script that signs with curl, and "
+    "/docs/reference/http-api.md#request-signing has the rules."
+)
 _REMEDIES: dict[type[RestanteError], str] = {
     signature_errors.SignatureMissing: _TOKEN_KEY_REMEDY,
     signature_errors.SignatureUnknownKey: _TOKEN_KEY_REMEDY,
@@ -242,10 +250,25 @@ def problem_response(
     """Build the error response, with optional extra headers."""
     problem_type = get_problem_type(type(error))
     fields = serialize_problem(error)
+    if guides := _suggest_guides(error):
+        fields["detail"] += f" {guides}"
     fields["instance"] = quote(http_request.path, safe="/:@!$&'()*+,;=~")
     fields["request_id"] = request_id(http_request)
     headers = {**NO_STORE, **_build_headers(error, problem_type, http_request), **(headers or {})}
     return Response(orjson.dumps(fields), problem_type.status, headers, MEDIA_TYPE)
+
+
+def _suggest_guides(error: errors.RestanteError) -> str | None:
+    """Return a sentence that links to the guides for an authentication error, if any can help."""
+    match error:
+        case errors.TenantSuspended():
+            return None
+        case errors.Unauthenticated():
+            return "/llms.txt shows how."
+        case SignatureError() | signature_errors.DigestError():
+            return _SIGNING_GUIDES
+        case _:
+            return None
 
 
 def _build_headers(
@@ -289,7 +312,8 @@ def handle_http_exception(error: HTTPException) -> Response:
         return problem_response(BodyTooLarge(), request)
     if error.code == 404:
         is_old_sdk = request.path.startswith("/api/v1/agents/") and "/signing-keys" in request.path
-        return problem_response(errors.NotFound(_OLD_SDK_DETAIL if is_old_sdk else None), request)
+        detail = _OLD_SDK_DETAIL if is_old_sdk else _UNKNOWN_PATH_DETAIL
+        return problem_response(errors.NotFound(detail), request)
     if error.code == 400:
         detail = "The server could not read the request. Check that the body is complete."
         return problem_response(MalformedJson(detail), request)

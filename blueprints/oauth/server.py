@@ -30,7 +30,10 @@ from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"
-AUTHENTICATION_FAILED = "Client authentication failed. Check the client ID and credentials."
+AUTHENTICATION_FAILED = (
+    "Client authentication failed. Check the client ID and credentials. /llms.txt shows a token "
+    "request with a client secret."
+)
 
 
 AuthlibRequest = rfc6749.OAuth2Request[clients.AuthlibClient, Any]

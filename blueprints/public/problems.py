@@ -6,13 +6,13 @@ import re
 
 from flask import Blueprint, Response, make_response, render_template
 from markupsafe import Markup, escape
+from werkzeug.exceptions import NotFound
 
 from blueprints.api_common.auth import public, requires
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS, ProblemText
 from blueprints.api_common.problems import PROBLEM_TYPES, ProblemType, problem_example
 from blueprints.console.common.responses import add_hsts
 from blueprints.public.caching import require_revalidation
-from restante.errors import NotFound
 
 blueprint = Blueprint("problems", __name__)
 

@@ -60,7 +60,7 @@ class AdminCaller:
             scopes = [scope for p in permissions for scope in roles.scopes_for_permission(p)]
             if not scopes:
                 description = roles.RULES[permissions[0]].description
-                raise NoSingleScope(f"Only a member can {description}. Use the console.")
+                raise NoSingleScope(f"Only a member can {description}. Ask a tenant admin.")
             if self.scopes.isdisjoint(scopes):
                 raise InsufficientScope(scopes[0])
             return

@@ -59,9 +59,8 @@ class AnsweredByPeople(NoSingleScope):
 
     def __init__(self) -> None:
         super().__init__(
-            "People answer this inbox in the console, so tokens and callbacks cannot claim, settle "
-            "or commit its events. To change this, ask an administrator to empty the agent's "
-            "answered_by list."
+            "People answer this inbox, so tokens and callbacks cannot claim, settle or commit its "
+            "events. To change this, ask an administrator to empty the agent's answered_by list."
         )
 
 
@@ -153,7 +152,7 @@ class Principal:
             raise ValidationFailed.at(
                 "/project",
                 "is required, because this client has no default project yet. If the tenant has "
-                "no project, create one with `restante project create`.",
+                "no project, ask an administrator to run `restante project create`.",
             )
         return self.default_project
 

@@ -20,8 +20,8 @@ from restante.permissions.scopes import (
 
 MAX_SCOPES = 50
 _CHANGE_DEFAULT = (
-    "If the agent has moved to another project, change its default instead, with "
-    "`restante agent update --default-project`."
+    "If the agent has moved to another project, ask an administrator to change its default "
+    "instead, with `restante agent update --default-project`."
 )
 _NO_GRANTS = (
     "This client has no scope in any project. Ask an administrator to grant scopes with "

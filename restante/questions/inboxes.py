@@ -118,8 +118,8 @@ def prepare_default_inbox(
         raise NoDefaultInbox(f"The inbox {name} is disabled. Ask a tenant admin to enable it.")
     if not is_answerer(session, member.id, inbox.id):
         raise NoDefaultInbox(
-            f"The member who approved this login does not answer the inbox {name}. Add the member "
-            'to "Answered by" in its settings.'
+            f"The member who approved this login does not answer the inbox {name}. Ask a tenant "
+            'admin to add the member to "Answered by" in its settings.'
         )
     grants = {*map(str, get_grants(session, inbox.id)), *(f"agent:{slug}:claim" for slug in slugs)}
     replace_grants(session, admin, inbox.public_id, sorted(grants))

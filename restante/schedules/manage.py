@@ -49,7 +49,7 @@ Caller = Principal | AdminCaller
 
 _NOT_VISIBLE = (
     "You have no schedule with this name or ID. Only its creator can see a schedule, with a token "
-    "for the schedule's project. The console lists all of a tenant's schedules."
+    "for the schedule's project. A tenant admin can see all of the tenant's schedules."
 )
 
 

@@ -63,8 +63,9 @@ class SourceVerifier:
         """Start to verify a request. Raises SourceSignatureInvalid if no body can be valid."""
         if not self.keys:
             raise SourceSignatureInvalid(
-                "The source has no signing secret yet, so it refuses every delivery. Set the "
-                "secret in the console or with `restante source set-secret`, then redeliver."
+                "The source has no signing secret yet, so it refuses every delivery. Ask a "
+                "tenant admin to set the secret, then redeliver. "
+                "/docs/how-to/receive-webhooks.md#linear-sentry-pagerduty-and-stripe shows how."
             )
         return SignatureCheck(self.source.scheme, self.source.signature_header, self.keys, headers)
 

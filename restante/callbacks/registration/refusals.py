@@ -26,13 +26,13 @@ FAILURE_MESSAGES = {
     "in lowercase hex.",
 }
 NETWORK_MESSAGES = {
-    NetworkCause.BLOCKED: "The host resolves to an address that the server never calls. Run "
-    "`restante egress check URL` on the server.",
+    NetworkCause.BLOCKED: "The host resolves to an address that the server never calls. Use "
+    "another host, or ask the server's administrator to run `restante egress check URL`.",
     NetworkCause.LOOKUP: "The host name did not resolve. Check its DNS records.",
     NetworkCause.CONNECT: "The server could not connect to the endpoint. Start the receiver, and "
     "check that it listens on the URL's port.",
     NetworkCause.TLS: "The TLS handshake failed. Check that the endpoint serves HTTPS with a valid "
-    "certificate. For a private CA, set RESTANTE_EGRESS_CA_FILE on the server.",
+    "certificate. For a private CA, ask the server's administrator to set RESTANTE_EGRESS_CA_FILE.",
     NetworkCause.TLS_EXPIRED: "The endpoint's TLS certificate has expired. Renew it.",
     NetworkCause.TIMEOUT: "The endpoint did not answer the challenge within "
     f"{CHALLENGE_TIMEOUT_SECONDS:.0f} seconds. Answer challenges before any slow work.",

@@ -38,7 +38,8 @@ def is_rejected(world: World, token: str) -> bool:
     assert response.mimetype == "application/problem+json"
     assert (
         response.json["detail"]
-        == "The access token is missing, invalid or expired. Get a new one from /oauth/token."
+        == "The access token is missing, invalid or expired. Get a new one from /oauth/token. "
+        "/llms.txt shows how."
     )
     return True
 

@@ -60,7 +60,8 @@ class AttackResponse(TestResponse):
             self.problem == "401 unauthenticated"
             and self.headers["WWW-Authenticate"] == 'Bearer realm="restante", error="invalid_token"'
             and self.json["detail"]
-            == "The access token is missing, invalid or expired. Get a new one from /oauth/token."
+            == "The access token is missing, invalid or expired. Get a new one from /oauth/token. "
+            "/llms.txt shows how."
         )
 
 

@@ -75,7 +75,7 @@ def test_agent_cannot_undo_changes_to_the_inbox(
     agent = log_in_new_agent(world, member)
     inbox = find_inbox(agent)
     change(admin, inbox, answered_by=[])
-    assert 'Add the member to "Answered by"' in request_question_inbox(agent)["reason"]
+    assert 'add the member to "Answered by"' in request_question_inbox(agent)["reason"]
     admin.post(f"admin/agents/{inbox.id}/disable")
     assert "to enable it" in request_question_inbox(agent)["reason"]
 
