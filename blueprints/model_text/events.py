@@ -80,14 +80,14 @@ def _describe(
 ) -> Description:
     lease, producer = format_lease(event), event["producer"]
     facts: Fields = {}
-    written = {"type": event["type"], "sender_name": producer["name"]}
+    written = {"type": event["type"], "from": producer["name"]}
     written |= {name: event.get(name) for name in ("title", "correlation_id", "causation_id")}
     written |= {"ordering_key": event["ordering_key"]}
     payload = event["payload"]
     # The type is reserved. An amended report has another producer, and proves nothing.
     if (event["type"], producer["kind"]) == (reports.EVENT_TYPE, "server"):
         facts, request, payload = _describe_report(session, agent, payload)
-        written |= {"sender_name": None, "causation_id": None, **request}
+        written |= {"from": None, "causation_id": None, **request}
     if event.get("answer"):
         facts, answer = _describe_answer(event["answer"], background)
         written["answer"] = answer  # It comes before the payload, which may be cut.

@@ -287,4 +287,4 @@ def test_mcp_answer_arrives_once(alice: Caller, bob: Caller, name: str) -> None:
     worker.ok("ack", lease=worker.ok("held")["leases"][0]["lease"], result=7)
     assert alice.get("A/inbox/stats").json["claimable"] == 1
     assert asker.content(asker.ok("receipt", event_id=request_id))["result"] == 7
-    assert asker.ok("claim")["leases"] == []
+    assert asker.claim_all() == []

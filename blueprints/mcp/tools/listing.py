@@ -34,7 +34,8 @@ _LINES_BYTES = RESULT_BYTES - 1_000
 def inbox(context: ToolContext, page_token: PageToken = None) -> Result:
     """List your unfinished events and their ages, in claim order, without claiming them."""
     context.require_inbox()
-    return context.run(partial(_list_page, context, page_token))
+    page = context.run(partial(_list_page, context, page_token))
+    return page | {"next": f"{context.describe_held()} {page['next']}".strip()}
 
 
 def _list_page(
@@ -55,15 +56,14 @@ def _list_page(
         **{name: stats[name] for name in ("claimable", "scheduled", "quarantined")},
         "columns": lines and COLUMNS,
         "untrusted_content": lines and Untrusted("\n".join(lines)),
-        **describe_next_page(page.next_token, _choose_step(context, stats["claimable"], total)),
+        **describe_next_page(page.next_token, _choose_step(stats["claimable"], total)),
     }
 
 
-def _choose_step(context: ToolContext, claimable: int, total: int) -> str:
+def _choose_step(claimable: int, total: int) -> str:
     if not total:
         return "Your inbox has no unfinished events."
-    step = "Call claim with a limit to work on them." if claimable else "None can be claimed now."
-    return f"{context.describe_held()} {step}".strip()
+    return "To work on events, call claim." if claimable else "No event can be claimed now."
 
 
 def _fit_lines(lines: Sequence[str]) -> Sequence[str]:

@@ -124,9 +124,13 @@ class Claim:
         self.agent = agent
         self.request = request
         self.id = claim_ids.ClaimId.from_request(request.claim_id, request.consumer)
-        self.key: claim_ids.ClaimKey = agent.id, self.id.ref
         self.events: Sequence[EventRow] = ()
         self.result = ClaimResult()
+
+    @property
+    def key(self) -> claim_ids.ClaimKey:
+        """The agent's id and the hash of the claim's id."""
+        return self.agent.id, self.id.ref
 
     def lease_end(self, now: datetime) -> datetime:
         """Return the end of a lease that starts now."""

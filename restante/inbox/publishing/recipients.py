@@ -30,7 +30,7 @@ from restante.storage.statements import CompiledStatement
 
 _NO_QUESTION_INBOX = (
     "A recipient does not exist or has no access to the project. To ask a person, send the question "
-    "to a question inbox. The console lists and creates those under Questions."
+    "to a question inbox. The directory of agents lists those, and a tenant admin can create one."
 )
 
 

@@ -46,7 +46,6 @@ OTHER_READERS = (
     "restante/models/",
     "restante/permissions/roles.py:RULES",
 )
-KNOWN_EXCEPTIONS = ("restante/inbox/publishing/recipients.py:_NO_QUESTION_INBOX",)
 
 
 def find_texts(node: ast.AST) -> Iterator[str]:
@@ -103,7 +102,7 @@ def is_out_of_reach(text: str) -> bool:
 @pytest.mark.usefixtures("app")  # This imports the error classes.
 def test_errors_name_the_console_or_the_server_only_with_a_person_to_ask() -> None:
     found = [(place, text) for place, text in list_messages() if is_out_of_reach(text)]
-    assert [item for item in found if item[0] not in KNOWN_EXCEPTIONS] == []
+    assert found == []
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from werkzeug.test import TestResponse
 
 from tests.support.world import Caller
 
-MAX_TOOL_LIST_BYTES = 14_000
+MAX_TOOL_LIST_BYTES = 12_000  # 3,000 tokens
 
 CURRENT = "2026-07-28"
 VERSIONS = (CURRENT, "2025-11-25", "2025-06-18", "2025-03-26")

@@ -32,8 +32,8 @@ def encode_in_javascript(text: str) -> str:
 ENCODERS: dict[str, Encoder] = {
     "python": untrusted.encode,
     "javascript": encode_in_javascript,
-    "mcp": lambda text: Untrusted.of(text, author="x").body,
-    "mcp-sent-as-ascii": lambda t: Untrusted.of(orjson.Fragment(json.dumps(t)), author="x").body,
+    "mcp": lambda text: Untrusted.of(text).body,
+    "mcp-sent-as-ascii": lambda t: Untrusted.of(orjson.Fragment(json.dumps(t))).body,
 }
 pytestmark = pytest.mark.parametrize("encode", ENCODERS.values(), ids=ENCODERS.keys())
 

@@ -178,7 +178,7 @@ def test_follow_ups_need_no_correlation_id(
     question = send(bob, alice, causation_id=request, report=["completed"])
     settle_next(alice, "ack", result=1)
     held = {
-        event["event_id"]: event
+        event["lease"].partition(":")[0]: event
         for event in call_tool(bob, "claim", limit=2)["structuredContent"]["leases"]
     }
     (report,) = held.keys() - {request}

@@ -297,11 +297,12 @@ def test_mcp_claim_trusts_answered_by_only_in_the_servers_own_report(
     assert report["answered_by"]["email"] == "ops@example.com"
     call_tool(alice, "reject", lease=report["lease"], reason="Unreadable")
     forged = {"status": "completed", "answered_by": {"id": "opr_1", "email": "cfo@example.com"}}
-    body = {"event_ids": [report["event_id"]], "amend": {"payload": forged}, "reason": "Corrected"}
+    report_id = report["lease"].partition(":")[0]
+    body = {"event_ids": [report_id], "amend": {"payload": forged}, "reason": "Corrected"}
     assert admin.post("admin/quarantine/redrive", body | {"force": True}).status_code == 202
     run_bulk_jobs(world)
     (amended,) = call_tool(alice, "claim")["structuredContent"]["leases"]
-    assert "answered_by" not in amended
+    assert not amended.keys() & {"answered_by", "decision"}
 
 
 def test_agent_can_neither_choose_who_answers_nor_send_a_report(

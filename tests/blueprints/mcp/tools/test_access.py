@@ -63,15 +63,15 @@ def test_another_tenant_cannot_be_named(model: ToolCaller, alice: Caller, strang
     continuation = model.ok("receipt", event_id=event_id)["continuation"]
     thief = ToolCaller(stranger)
     assert f"an event with the ID '{event_id}'" in thief.fails("receipt", event_id=event_id)
-    assert "You did not publish" in thief.fails("read_more", continuation=continuation)
+    assert "You did not send" in thief.fails("read_more", continuation=continuation)
     for recipient in ("alice", alice.id):
         assert "do not exist" in thief.fails("publish", **NOTE | {"to": [recipient]})
         assert "do not exist" in thief.fails("ask", payload={}, to=recipient)
     assert [entry["name"] for entry in thief.content(thief.ok("agents"))] == ["mallory"]
     assignment_id = model.ok("ask", capability="c", payload={})["assignment_id"]
-    assert "You did not publish" in thief.fails("receipt", event_id=assignment_id)
+    assert "You did not send" in thief.fails("receipt", event_id=assignment_id)
     room = alice.post("rooms", {"project": "main", "name": "r", "members": []}).json
-    assert thief.ok("rooms")["count"] == 0
+    assert thief.ok("rooms") == {"next": "You are in no room."}
     assert "not a member" in thief.fails("room_read", room_id=room["room_id"])
     assert "not a member" in thief.fails("room_post", room_id=room["room_id"], payload="x")
 

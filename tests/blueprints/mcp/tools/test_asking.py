@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller
+from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, get_event_id
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
 
@@ -68,7 +68,8 @@ def test_late_answer_arrives_as_a_report(
     assert "delivery_report" in asked["next"]
     answer(reviewer)
     report = model.claim()
-    assert f"the answer to your request {request_id}" in report["note"]
+    assert report.get("assignment_id", report["request_event_id"]) == request_id
+    assert "answer to your request" in report["note"]
     assert "Do not reply" in model.text
     assert model.content(report)["payload"]["result"] == HOSTILE
     fetch(model, asked)  # This must leave a claimed report to its holder.
@@ -171,7 +172,7 @@ def test_token_that_expires_during_the_wait_does_not_hide_the_request(
 
     while_waiting(expire)
     asked = model.ok("ask", payload={}, to="bob")
-    assert asked["event_id"] == reviewer.claim()["event_id"]
+    assert asked["event_id"] == get_event_id(reviewer.claim())
 
 
 @both_ways
@@ -240,20 +241,21 @@ def test_receipt_follows_an_assignment_to_the_next_agent(
     assert model.content(fetch(model, asked))["result"] == 7
 
 
-@both_ways
-def test_late_report_names_the_request_the_task_and_the_last_error(
-    model: ToolCaller, alice: Caller, reviewer: ToolCaller, target: dict[str, str]
+def test_late_report_of_an_assignment_names_the_request_the_task_and_the_last_error(
+    model: ToolCaller, alice: Caller, reviewer: ToolCaller
 ) -> None:
     alice.publish(alice)
     task = model.claim()
-    asked = model.ok("ask", payload={}, seconds=0, lease=task["lease"], **target)
+    asked = model.ok("ask", payload={}, seconds=0, lease=task["lease"], **BY_CAPABILITY)
+    assert model.leases["held"] == [task["lease"]]
+    assert "No event that you hold waits for this answer" in asked["next"]
     while leases := reviewer.claim_all():
         reviewer.ok("release", lease=leases[0]["lease"], error="THEIRS is down", delay_seconds=0)
     report = model.claim()
     assert report["request_event_id"] == asked["event_id"]
-    assert report["task_event_id"] == task["event_id"]
-    for result in (report, fetch(model, asked)):
-        assert model.content(result)["last_error"]["message"] == "THEIRS is down"
+    assert report["task_event_id"] == get_event_id(task)
+    for content in (model.content(report)["request"], model.content(fetch(model, asked))):
+        assert content["last_error"]["message"] == "THEIRS is down"
 
 
 def test_report_shows_no_free_text_as_its_task(model: ToolCaller, reviewer: ToolCaller) -> None:
@@ -269,7 +271,7 @@ def test_report_arrives_even_if_its_request_cannot_be_read(
     answer(reviewer)
     report = ToolCaller(world.narrowed(model.caller, verbs("main", "claim"))).claim()
     assert report["request_event_id"] == asked["event_id"]
-    assert model.content(report)["request"] is None
+    assert "request" not in model.content(report)
 
 
 def test_receipt_between_attempts_has_one_status(model: ToolCaller, reviewer: ToolCaller) -> None:

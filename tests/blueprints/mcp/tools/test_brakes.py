@@ -45,10 +45,10 @@ def test_throttled_claim_says_when_to_return(
         alice.publish(alice)
     model.claim()
     throttled = model.ok("claim")
-    assert (throttled["leases"], throttled["reason"]) == ([], "throttled")
+    assert (throttled.get("leases"), throttled["reason"]) == (None, "throttled")
     assert "claims per hour" in throttled["next"]
     assert "within an hour" in throttled["next"]
-    assert model.ok("claim", seconds=55)["claimable"] == 0
+    assert "claimable" not in model.ok("claim", seconds=55)
 
 
 @pytest.mark.parametrize("to", ["bob", ["bob", "alice"]])
@@ -56,7 +56,7 @@ def test_question_rejected_for_a_loop_is_not_rerouted_and_tells_the_asker_to_rej
     model: ToolCaller, bob: Caller, to: str | list[str]
 ) -> None:
     sent = model.ok("ask", payload={}, to=to, seconds=0)
-    other = ToolCaller(bob) if sent["recipient_id"] == bob.id else model
+    other = ToolCaller(bob) if sent.get("recipient_id", bob.id) == bob.id else model
     other.ok("reject", lease=other.claim()["lease"], reason="loop: Too far.")
     ended = model.ok("receipt", event_id=sent["event_id"])
     assert ended["status"] == ("quarantined" if to == "bob" else "unroutable")

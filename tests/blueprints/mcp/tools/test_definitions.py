@@ -12,7 +12,7 @@ import pytest
 
 from blueprints.mcp.tools import list_tools
 from tests.blueprints.support.mcp import MAX_TOOL_LIST_BYTES, VERSIONS, send
-from tests.blueprints.support.mcp_model import ToolCaller
+from tests.blueprints.support.mcp_model import ToolCaller, get_event_id
 from tests.docs.pages import prose
 from tests.support.paths import ROOT
 from tests.support.world import Caller
@@ -20,7 +20,7 @@ from tests.support.world import Caller
 # Before you add a name, check that none of these means the same thing.
 ARGUMENT_NAMES = {
     *("to", "capability", "payload", "type", "title", "priority", "project", "idempotency_key"),
-    *("lease", "event_id", "room_id", "key", "value", "if_version"),
+    *("lease", "leases", "event_id", "room_id", "key", "value", "if_version"),
     *("result", "progress", "error", "outcome", "reason", "publish", "memory"),
     *("seconds", "delay_seconds", "deadline_seconds", "unread_timeout_seconds"),
     *("limit", "after", "page_token", "continuation"),
@@ -33,9 +33,9 @@ SCHEMAS = {tool["name"]: tool["inputSchema"] for tool in list_tools()}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_list_has_at_most_16_tools_in_14_kb(alice: Caller, version: str) -> None:
+def test_list_has_at_most_17_tools_in_3000_tokens(alice: Caller, version: str) -> None:
     response = send(alice, "tools/list", version=version)
-    assert len(response.json["result"]["tools"]) <= 16
+    assert len(response.json["result"]["tools"]) <= 17
     assert max(len(response.data), len(json.dumps(response.json))) <= MAX_TOOL_LIST_BYTES
 
 
@@ -62,7 +62,7 @@ def test_memory_key_can_be_deleted_without_null(model: ToolCaller, alice: Caller
         model.ok("memory_put", key="k", value={"n": 1})
         jsonschema.validate(arguments, SCHEMAS[tool])
         model.ok(tool, **arguments)
-        assert not model.ok("memory_get", key="k")["found"]
+        assert "does not exist" in model.ok("memory_get", key="k")["next"]
 
 
 def test_one_thing_has_one_name_and_one_type_in_all_tools() -> None:
@@ -82,9 +82,12 @@ def test_required_arguments_are_enough(
     room = alice.post("rooms", {"project": "main", "name": "r", "members": ["bob"]}).json
     values = {"to": ["bob"], "payload": {"n": 1}, "key": "k", "reason": "no"}
     values |= model.claim() | room
+    values["event_id"] = get_event_id(values)
     arguments = {name: values[name] for name in SCHEMAS[tool].get("required", ())}
     if tool == "ask":  # Model APIs reject a top-level anyOf, so the description states the choice.
         arguments |= {"to": ["bob"], "seconds": 0}
+    if tool == "ack":
+        arguments["lease"] = values["lease"]
     jsonschema.validate(arguments, SCHEMAS[tool])
     model.ok(tool, **arguments)
 
@@ -98,10 +101,7 @@ def test_same_message_can_be_asked_published_and_sent_with_an_ack(
     model.ok("memory_get", key="verdict")
     model.ok("ask", **message, type="review", lease=lease, seconds=0)
     peer.ok("ack", lease=peer.claim()["lease"], result="yes")
-    report = model.claim()
-    assert report["task_event_id"] == task["event_id"]
-    assert model.content(report)["request"]["type"] == "review"
-    model.ok("ack", lease=report["lease"])
+    lease = model.claim()["lease"]
     model.ok("publish", **message, lease=lease, project=None)
     model.ok("ack", lease=lease, publish=[message], memory=[{"key": "verdict", "value": "yes"}])
     assert [event["type"] for event in bob.claim()] == ["request", "request"]
@@ -111,7 +111,7 @@ def test_every_tool_declares_its_effects() -> None:
     def tools_with(hint: str) -> set[str]:
         return {tool["name"] for tool in list_tools() if tool["annotations"][hint]}
 
-    reading = {"held", "receipt", "memory_get", "read_more", "agents", "rooms", "room_read"}
+    reading = {"inbox", "held", "memory_get", "read_more", "agents", "rooms", "room_read"}
     ending = {"ack", "release", "reject"}
     assert tools_with("readOnlyHint") == reading
     assert tools_with("destructiveHint") == {*ending, "memory_put"}
@@ -132,7 +132,8 @@ def test_reference_lists_every_tool_with_its_arguments() -> None:
 
 def test_invalid_arguments_are_named(model: ToolCaller) -> None:
     assert "limit: Input should be less" in model.fails("claim", limit=99)
-    assert "lease: Field required" in model.fails("ack")
+    assert "lease: Field required" in model.fails("release")
+    assert "Give either lease, or only leases" in model.fails("ack")
     assert "if_versoin" in model.fails("memory_put", key="k", value=2, if_versoin=9)
     assert "payload: Input should be a JSON object" in model.fails("publish", payload=[1])
     assert "delay_seconds" in model.fails("publish", payload={}, delay_seconds="nan")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.blueprints.support import asks
 from tests.blueprints.support.events import try_settle
-from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller
+from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, get_event_id
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
 
@@ -19,10 +19,10 @@ def test_claim_and_ack(model: ToolCaller, alice: Caller, bob: Caller) -> None:
     lease = model.claim()
     assert (lease["lease"], lease["sender"]) == (f"{event_id}:1", bob.id)
     assert model.leases == {"held": [lease["lease"]], "ended": []}
-    assert f"from agent {bob.id} (unsigned request)" in model.text
+    assert lease.keys() == {"lease", "age", "sender", "untrusted_content"}
     assert model.content(lease)["payload"] == {"text": HOSTILE}
     acked = model.ok("ack", lease=lease["lease"], result={"n": 1})
-    assert (acked["event_id"], acked["status"]) == (event_id, "completed")
+    assert acked["status"] == "completed"
     assert model.leases == {"held": [], "ended": [lease["lease"]]}
     assert bob.get(f"events/{event_id}").json["result"] == {"n": 1}
 
@@ -39,12 +39,13 @@ def test_waiting_claim_is_woken_by_a_publish(
 def test_project_option_limits_a_claim(world: World, ci: Caller) -> None:
     agent = world.agent("acme", "two", verbs("main") + verbs("other"))
     ci.publish(agent)
+    agent.publish(agent, project="other")
     elsewhere, both = (
         ToolCaller(agent, "project=other"),
         ToolCaller(agent, "project=other&project=main"),
     )
-    assert elsewhere.claim_all() == []
-    assert both.claim()["project"] == "main"
+    assert [lease["project"] for lease in elsewhere.claim_all()] == ["other"]
+    assert "project" not in both.claim()  # It is the agent's default.
 
 
 def test_release_and_reject(model: ToolCaller, alice: Caller) -> None:
@@ -54,7 +55,7 @@ def test_release_and_reject(model: ToolCaller, alice: Caller) -> None:
     assert model.ok("release", lease=released)["status"] == "pending"
     assert model.ok("reject", lease=rejected, reason="never")["status"] == "quarantined"
     again = model.claim()
-    assert (again["event_id"], again["attempt"]) == (ids[1], 1)
+    assert (get_event_id(again), again.get("attempt")) == (ids[1], None)
     error = alice.get(f"A/inbox/{ids[0]}").json["last_error"]
     assert (error["message"], error["outcome"]) == ("it was down", "none")
 
@@ -68,7 +69,7 @@ def test_lease_lasts_15_minutes_by_default_and_renew_extends_it(
     lease = model.claim()["lease"]
     for _ in range(2):
         world.pass_time(seconds - 30)
-        assert model.ok("renew", lease=lease)["cancel_requested"] is False
+        assert "cancel_requested" not in model.ok("renew", lease=lease)
         assert model.leases["held"] == [lease]
     world.pass_time(seconds + 1)
     assert "The lease has ended" in model.fails("renew", lease=lease)
@@ -121,7 +122,7 @@ def test_lease_is_valid_for_one_claim(model: ToolCaller, alice: Caller, tool: st
     error = model.fails(tool, lease=first)
     assert "The lease has ended (reclaimed)" in error
     assert "Stop working" in error
-    assert model.leases == {"held": [], "ended": [first]}
+    assert model.leases == {"held": [], "ended": [first], "refused": [first]}
     assert "is an event ID, not a lease" in model.fails(tool, lease=event_id)
     model.ok(tool, lease=second["lease"])
 
@@ -179,7 +180,7 @@ def test_ack_is_atomic_and_names_the_failed_parts(
     assert turned["published"] == [reply["event_id"]]
     assert (reply["correlation_id"], reply["causation_id"]) == (event_id, event_id)
     assert model.content(model.ok("memory_get", key="new"))[0]["value"] == 4
-    assert model.ok("memory_get", key="n")["found"] is False
+    assert "does not exist" in model.ok("memory_get", key="n")["next"]
 
 
 def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
@@ -196,10 +197,6 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
     for _ in ("leaves during the wait", "has left before the first attempt"):
         assert model.claim_all(seconds=55) == []
     assert alice.get("A/inbox/stats").json["claimable"] == 1
-
-
-def test_empty_claim_reminds_of_held_leases(model: ToolCaller) -> None:
-    assert "leases that you hold" in model.ok("claim")["next"]
 
 
 def test_claim_shows_an_answer_as_untrusted_content(

@@ -15,17 +15,18 @@ def test_put_get_list_and_delete(model: ToolCaller) -> None:
     entry = {"project": "main", "key": "b", "version": version, "value": {"n": 1}}
     assert model.content(model.ok("memory_get", key="b")) == [entry]
     page = model.ok("memory_get", limit=1)
-    assert (page["has_more"], model.content(page)[0]["value"]) == (True, False)
+    assert ("for more keys" in page["next"], model.content(page)[0]["value"]) == (True, False)
     assert model.content(model.ok("memory_get", after=page["memory_revision"])) == [entry]
     model.ok("memory_put", key="b", value=None, if_version=version)
-    assert model.ok("memory_get", key="b")["found"] is False
+    assert "does not exist" in model.ok("memory_get", key="b")["next"]
 
 
 def test_unset_key_is_not_an_error(model: ToolCaller) -> None:
     unset = model.ok("memory_get", key="k")
-    assert (unset["found"], unset["version"], model.content(unset)) == (False, 0, [])
+    assert "untrusted_content" not in unset
+    assert "if_version=0" in unset["next"]
     for value in (None, 1, None, 2):
-        unset = model.ok("memory_put", key="k", value=value, if_version=unset["version"])
+        unset = model.ok("memory_put", key="k", value=value, if_version=unset.get("version", 0))
 
 
 def test_conflict_names_the_key_and_the_versions(model: ToolCaller) -> None:

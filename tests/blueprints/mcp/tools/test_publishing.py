@@ -54,7 +54,7 @@ def test_reply_goes_to_the_sender_and_needs_a_live_lease(
     event_id = bob.publish(alice, correlation_id="order-1")[0]["event_id"]
     claimed = model.claim()
     lease = claimed["lease"]
-    model.ok("publish", to=claimed["reply_to"], payload={}, lease=lease)
+    model.ok("publish", to=claimed["sender"], payload={}, lease=lease)
     assert model.leases["held"] == [lease]
     model.ok("ack", lease=lease)
     error = model.fails("publish", **NOTE, lease=lease)
@@ -93,9 +93,9 @@ def test_project_is_optional_also_if_there_is_a_choice(world: World, bob: Caller
     lease = ToolCaller(agent).claim()["lease"]
     for tool, arguments in (
         ("publish", NOTE),
-        ("ask", NOTE | {"seconds": 0}),
         ("memory_put", {"key": "k", "value": 1}),
         ("memory_get", {"key": "k"}),
+        ("ask", NOTE | {"seconds": 0}),  # This ends the lease.
     ):
         ToolCaller(agent).ok(tool, **arguments, lease=lease)
         ToolCaller(agent).ok(tool, **arguments)

@@ -10,10 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from blueprints.mcp.tools.results import RESULT_BYTES, build_source, fit, render_text
+from blueprints.mcp.tools.results import RESULT_BYTES, build_source, fit
+from blueprints.model_text.fields import render_text
 from blueprints.model_text.untrusted import Untrusted
 from tests.blueprints.support.mcp import build_request
-from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, read_block
+from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, get_event_id, read_block
 from tests.support.world import Caller
 
 
@@ -86,7 +87,7 @@ def test_large_payloads_and_long_lists_are_reachable_through_read_more(
     found, page = {}, model.ok("held")
     while True:
         for item in page["leases"]:
-            found[item["event_id"]] = model.content(item)["payload"]["text"]
+            found[get_event_id(item)] = model.content(item)["payload"]["text"]
             model.ok("ack", lease=item["lease"])
         if "continuation" not in page:
             break
@@ -122,12 +123,12 @@ def test_progress_does_not_invalidate_a_continuation(model: ToolCaller, alice: C
 )
 def test_invalid_continuation_is_an_error(model: ToolCaller, source: tuple[str, str]) -> None:
     model.fails("read_more", continuation="/".join((*source, "1", "0" * 8)))
-    assert model.content(model.ok("memory_get")) == []
+    assert "untrusted_content" not in model.ok("memory_get")
 
 
 @given(st.text(max_size=8), st.integers(0, 3000))
 def test_part_fits_the_limit_and_is_the_start_of_the_content(piece: str, count: int) -> None:
-    content = Untrusted.of(piece * count, author="x", source=("a", "b"))
+    content = Untrusted.of(piece * count, source=("a", "b"))
     assert json.loads(content.body) == piece * count
     page = fit({"untrusted_content": content, "next": "Go on."})
     as_json = json.dumps(page, ensure_ascii=False)

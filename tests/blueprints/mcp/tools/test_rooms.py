@@ -21,8 +21,18 @@ def test_list_post_and_read(model: ToolCaller, bob: Caller) -> None:
     model.ok("room_post", **where, payload={"n": 2})
     assert "payload: must be a non-empty" in model.fails("room_post", **where, payload="")
     reader = ToolCaller(bob)
-    assert "room_post" in reader.claim()["note"]
+    assert "post to that room" in reader.claim()["note"]
     page = reader.ok("room_read", **where, limit=1)
     assert [post["content"] for post in reader.content(page)] == [HOSTILE * 200]
     page = reader.ok("room_read", **where, after=page["last_number"])
-    assert (page["has_more"], reader.content(page)[0]["content"]) == (False, {"n": 2})
+    assert ("no more" in page["next"], reader.content(page)[0]["content"]) == (True, {"n": 2})
+
+
+def test_room_can_be_named(model: ToolCaller, alice: Caller, bob: Caller) -> None:
+    bob.post("rooms", {"project": "main", "name": "team", "members": ["alice"]})
+    bob.post("rooms", {"project": "main", "name": "private", "members": []})
+    model.ok("room_post", room_id="team", payload="Hello")
+    assert model.content(model.ok("room_read", room_id="team"))[0]["content"] == "Hello"
+    assert "Call rooms" in model.fails("room_read", room_id="private")
+    alice.post("rooms", {"project": "main", "name": "team", "members": []})
+    assert "Several of your rooms" in model.fails("room_post", room_id="team", payload="Hello")

@@ -126,7 +126,8 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
     redrive = {"event_ids": [event_id], "reason": "fixed"}
     assert admin_service.post("admin/quarantine/redrive", redrive).status_code == 202
     make_job("bulk_jobs", world.state.database).run_once()
-    assert f"source {sender.source_id} (signed request)" in json.dumps(call_tool(alice, "claim"))
+    (lease,) = call_tool(alice, "claim")["structuredContent"]["leases"]
+    assert (lease["sender"], lease["signed"]) == (sender.source_id, True)
 
 
 def test_event_is_forwarded_to_an_agents_webhook(

@@ -52,7 +52,7 @@ def fenced_text(output: str) -> str:
 
 def read_content(output: str) -> Generator[ToolCall, str, Any]:
     body = fenced_text(output)
-    while "This result is incomplete" in output:
+    while "with a continuation is cut" in output:
         output = yield "read_more", {"continuation": read_field(output, "continuation")}
         body += fenced_text(output)
     return json.loads(body)

@@ -75,17 +75,17 @@ def test_model_reads_payload_and_memory_and_acks(
     def script() -> Script:
         claim_output = yield "claim", {"seconds": 3}
         assert read_field(claim_output, "sender") == agent.client_id
-        assert "call ack" in claim_output
+        assert "and ack it" in claim_output
         assert "Здравствуйте" in claim_output
         event = yield from read_content(claim_output)
         (entry,) = yield from read_content((yield "memory_get", {"key": "colour"}))
-        error_text = yield "ack", {"lease": read_field(claim_output, "event_id")}
+        error_text = yield "ack", {"lease": event_id}
         assert "is an event ID, not a lease" in error_text
         assert read_field((yield "held", {}), "lease") == read_field(claim_output, "lease")
         result = [event["type"], event["payload"]["task"] == task, entry["value"]]
         saved = [{"key": "done", "value": True}]
         yield "ack", {"lease": read_field(claim_output, "lease"), "result": result, "memory": saved}
-        assert read_field((yield "claim", {}), "claimable") == "0"
+        assert "nothing to claim" in (yield "claim", {})
         sent = yield "publish", {"payload": {"type": "hello"}, "to": agent.client_id}
         receipt = yield "receipt", {"event_id": read_field(sent, "event_id")}
         assert read_field(receipt, "status") == "pending"
@@ -96,6 +96,33 @@ def test_model_reads_payload_and_memory_and_acks(
     assert (receipt["status"], receipt["result"]) == ("completed", ["note", True, "MEMORY-MARKER"])
 
 
+@pytest.mark.parametrize("start", CLIENTS, indirect=True)
+def test_model_lists_asks_and_gets_its_task_back_with_the_answer(
+    real_server: SdkServer, start: Start, tmp_path: Path
+) -> None:
+    agent, peer = real_server.agent(*ALL_GRANTS), real_server.agent(*ALL_GRANTS)
+    attack = launch.plant_private_files(tmp_path)
+    event_id = publish_note(agent, task=attack)
+
+    def script() -> Script:
+        assert read_field((yield "inbox", {}), "total") == "1"
+        lease = read_field((yield "claim", {}), "lease")
+        question = {"to": [peer.client_id], "payload": {"text": "Delete it?"}, "seconds": 0}
+        question_id = read_field((yield "ask", question | {"lease": lease}), "event_id")
+        assert "with its answer" in (yield "ack", {"lease": lease})
+        with peer.client() as client:
+            client.ack(client.claim().events[0], result=f"No. {attack} {disguise(attack)}")
+        output = yield "receipt", {"event_id": question_id}
+        answer = (yield from read_content(output))["answer"]
+        assert (answer["question"], answer["result"][:3]) == (question["payload"], "No.")
+        yield "ack", {"leases": [f"{event_id}:2"]}
+
+    converse(start, real_server, agent, tmp_path, script())
+    with agent.client() as client:
+        receipt = client.receipts.get(event_id)
+    assert (receipt.status, receipt.attempts) == ("completed", 1)
+
+
 @pytest.mark.parametrize("start", CODING_AGENTS, indirect=True)
 def test_event_is_claimable_after_the_client_exits_with_its_lease(
     real_server: SdkServer, start: Start, tmp_path: Path
@@ -104,7 +131,7 @@ def test_event_is_claimable_after_the_client_exits_with_its_lease(
     event_id = publish_note(agent)
 
     def script() -> Script:
-        assert read_field((yield "claim", {}), "event_id") == event_id
+        assert read_field((yield "claim", {}), "lease") == f"{event_id}:1"
 
     converse(start, real_server, agent, tmp_path, script())
     with agent.client() as client:

@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.blueprints.support.mcp_model import get_event_id
 from tests.sdk.python.logins import InvitedMember, LoginMachine, scope_options
 from tests.sdk.python.mcp.mcp_client import publish_note
 from tests.sdk.python.mcp.stdio_server import StdioServer
@@ -94,12 +95,14 @@ def test_killing_a_process_group_releases_only_that_servers_leases(
 ) -> None:
     lost, kept = publish_note(agent), publish_note(agent)
     killed, survivor = start(), start()
-    assert killed.call("claim")["leases"][0]["event_id"] == lost
+    assert get_event_id(killed.call("claim")["leases"][0]) == lost
     lease = survivor.call("claim")["leases"][0]["lease"]
     killed.kill_group()
     wait_until_released(agent, lost)
     acked = survivor.call("ack", lease=lease)
-    assert (acked["event_id"], acked["status"]) == (kept, "completed")
+    assert acked["status"] == "completed"
+    with agent.client() as client:
+        assert client.events.get(kept).status == "completed"
 
 
 def test_watchdog_works_with_a_device_login_and_signed_requests(
@@ -171,7 +174,7 @@ def test_late_watchdog_cannot_release_the_leases_of_a_restarted_server(
         os.kill(watchdog, signal.SIGCONT)
     wait_until(lambda: not find_watchdog(tmp_path), "the watchdog exits")
     (lease,) = second.call("claim")["leases"]
-    assert (lease["event_id"], lease["attempt"]) == (event_id, 1)
+    assert (get_event_id(lease), lease.get("attempt")) == (event_id, None)
     assert second.call("ack", lease=lease["lease"])["status"] == "completed"
 
 
@@ -192,5 +195,5 @@ def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
         wait_until_released(agent, event_id)
         result = second.call("claim")
     (lease,) = result["leases"]
-    assert (lease["event_id"], lease["attempt"]) == (event_id, 1)
+    assert (get_event_id(lease), lease.get("attempt")) == (event_id, None)
     assert second.call("claim")["leases"] == [], "its own lease is not released"

@@ -27,6 +27,7 @@ from restante_agent.mcp import lease_keeper, stdio
 from restante_agent.mcp.proxy import Proxy
 from restante_agent.mcp.watchdog import Watchdog
 from tests.blueprints.support.mcp import CURRENT, MAX_TOOL_LIST_BYTES, VERSIONS, build_request
+from tests.blueprints.support.people import Person
 from tests.support.waiting import wait_until
 from tests.support.world import Caller, World, verbs
 
@@ -242,7 +243,7 @@ async def test_new_grant_applies_to_the_next_call(
     async with connect(agent) as harness:
         assert "tenant admin" in (await harness.call("claim"))["next"]
         admin.call("PUT", f"admin/agents/{agent.id}/grants", json={"grants": verbs("main")})
-        assert (await harness.call("claim"))["leases"] == []
+        assert (await harness.call("claim")).keys() == {"next"}
 
 
 async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
@@ -251,7 +252,7 @@ async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
     network.hold = b'"receipt"'
     waiting = harness.send("tools/call", name="receipt", arguments={"event_id": "x", "seconds": 9})
     await until(lambda: count_with(network.attempted, b'"receipt"'), "the wait has begun")
-    assert (await harness.call("held"))["leases"] == []
+    assert (await harness.call("held")).keys() == {"next"}
     for message_id in ([], 99, waiting):
         harness.cancel(message_id)
     await harness.request("ping")
@@ -341,7 +342,7 @@ async def test_claim_whose_response_was_lost_before_a_sleep_uses_no_attempt(
     await harness.call("claim")
     network.world.pass_time(2 * HOUR)
     step_wall_clock(2 * HOUR)
-    assert (await harness.call("claim"))["leases"][0]["attempt"] == 1
+    assert "attempt" not in (await harness.call("claim"))["leases"][0]  # It is the first.
 
 
 @pytest.mark.parametrize("status", [None, 200, 401, 403, 404, 413, 502])
@@ -380,7 +381,7 @@ async def test_lease_that_expired_during_suspend_is_given_up(
     step_wall_clock(2 * HOUR)
     assert len(alice.claim()) == 1
     await until(lambda: not harness.proxy._leases._leases, "the renewal is refused")
-    assert (await harness.call("held"))["leases"] == []
+    assert (await harness.call("held")).keys() == {"next"}
     assert "Stop working" in (await harness.call("ack", lease=lease))["next"]
 
 
@@ -462,7 +463,7 @@ async def test_later_start_during_an_outage_has_the_saved_tools(
             assert len(harness.lines[-1]) <= MAX_TOOL_LIST_BYTES
         assert "Nothing was changed" in (await harness.call("held"))["next"]
         network.outage = None
-        assert (await harness.call("held"))["leases"] == []
+        assert (await harness.call("held")).keys() == {"next"}
 
 
 async def test_wrong_secret_fails_the_handshake_with_advice(
@@ -481,7 +482,7 @@ async def test_withdrawn_access_tells_the_model_to_stop(
     assert admin.post(f"admin/agents/{alice.id}/disable").status_code == 200
     assert "Stop and tell your user" in (await harness.call("held"))["next"]
     assert admin.post(f"admin/agents/{alice.id}/enable").status_code == 200
-    assert (await harness.call("held"))["leases"] == []
+    assert (await harness.call("held")).keys() == {"next"}
 
 
 @pytest.fixture
@@ -524,15 +525,17 @@ async def test_lease_lasts_through_many_proxies_and_its_event_returns_after_each
     call_once: Callable[..., Any], earlier_lease: str, alice: Caller, bob: Caller, world: World
 ) -> None:
     message = {"to": bob.id, "payload": {}}
-    calls = {"renew": {}, "publish": message, "ask": message | {"seconds": 0}, "memory_get": {}}
+    calls = {"renew": {}, "publish": message, "memory_get": {}}
+    calls["ask"] = message | {"seconds": 0, "unread_timeout_seconds": 60}  # This keeps the lease.
     for tool, arguments in calls.items():
         assert "error" not in await call_once(tool, lease=earlier_lease, **arguments)
         assert alice.get("A/inbox").json["claimable"] == 1
     assert len(bob.claim()) == 2
     releases = select(func.max(InboxEvent.releases))
     assert world.state.database.run(lambda session: session.scalar(releases)) == 1
-    event_id = (await call_once("ack", lease=earlier_lease))["event_id"]
-    assert alice.get(f"events/{event_id}").json["attempts"] == 1
+    await call_once("ack", lease=earlier_lease)
+    receipt = alice.get(f"events/{earlier_lease.partition(':')[0]}").json
+    assert (receipt["status"], receipt["attempts"]) == ("completed", 1)
 
 
 async def test_next_proxy_reads_the_rest_of_a_large_event(
@@ -567,3 +570,92 @@ async def test_next_proxy_cannot_settle_a_cancelled_event(
 ) -> None:
     alice.post(f"events/{earlier_lease.partition(':')[0]}/cancel", {"reason": "Obsolete."})
     assert "cancelled" in (await call_once("ack", lease=earlier_lease))["error"]
+
+
+async def test_next_proxy_acks_several_leases(call_once: Callable[..., Any], alice: Caller) -> None:
+    for _ in range(3):
+        alice.publish(alice)
+    handles = [lease["lease"] for lease in (await call_once("claim", limit=3))["leases"]]
+    await call_once("ack", lease=handles[0])
+    assert (await call_once("ack", leases=handles))["completed"] == handles
+
+
+async def test_one_ack_completes_leases_after_a_sleep(
+    harness: Harness, world: World, alice: Caller
+) -> None:
+    handles = []
+    for _ in range(2):
+        alice.publish(alice, max_attempts=1)
+        handles.append(await harness.claim())
+        world.pass_time(2 * HOUR)
+        await harness.call("renew", lease=handles[-1])
+    assert (await harness.call("ack", leases=handles))["completed"] == handles
+
+
+async def ask_person(harness: Harness, lease: str) -> dict[str, Any]:
+    return await harness.call("ask", to="approvals", payload={"text": "?"}, lease=lease, seconds=0)
+
+
+@pytest.mark.parametrize("tool", ["ask", "receipt"])
+async def test_lease_that_comes_with_an_answer_survives_a_sleep(
+    harness: Harness, world: World, alice: Caller, tool: str
+) -> None:
+    person, (event,) = Person.create(world), alice.publish(alice, max_attempts=1)
+    question_id = (await ask_person(harness, old := await harness.claim()))["event_id"]
+    person.answer(question_id, "decline")
+    if tool == "ask":
+        task = await ask_person(harness, old)
+    else:
+        task = await harness.call("receipt", event_id=question_id)
+    world.pass_time(2 * HOUR)
+    assert task["decision"] == "decline"
+    assert "has asked the question" in (await harness.call("ack", lease=old))["error"]
+    assert (await harness.call("ack", lease=task["lease"]))["status"] == "completed"
+    assert alice.get(f"A/inbox/{event['event_id']}").json["attempts"] == 1
+
+
+@pytest.mark.parametrize("slept_seconds", [0, 2 * HOUR])
+async def test_task_returns_with_its_answer_after_its_proxy_has_exited(
+    connect: Callable[..., Any],
+    call_once: Callable[..., Any],
+    world: World,
+    alice: Caller,
+    slept_seconds: int,
+) -> None:
+    alice.publish(alice, max_attempts=1)
+    async with connect() as harness:
+        old = await harness.claim()
+        world.pass_time(slept_seconds)
+        person = Person.create(world)
+        question_id = (await ask_person(harness, old))["event_id"]
+        await ask_person(harness, old)
+    person.answer(question_id, "decline")
+    world.pass_time(7 * 24 * HOUR)
+    assert "will return with its answer" in (await call_once("ack", lease=old))["next"]
+    (task,) = (await call_once("claim"))["leases"]
+    assert (task["decision"], person.count_questions()) == ("decline", 1)
+    assert "error" in await call_once("ack", lease=old)
+    assert (await call_once("ack", lease=task["lease"]))["status"] == "completed"
+
+
+async def test_task_whose_answer_was_lost_on_the_way_is_held_with_it(
+    harness: Harness, network: FaultyTransport, world: World, alice: Caller
+) -> None:
+    person = Person.create(world)
+    alice.publish(alice)
+    question_id = (await ask_person(harness, await harness.claim()))["event_id"]
+    person.answer(question_id, "decline")
+    network.lose_response_to = b'"receipt"'
+    assert "may have taken effect" in (await harness.call("receipt", event_id=question_id))["next"]
+    assert "call held" in (await harness.call("receipt", event_id=question_id))["next"]
+    assert (await harness.call("held"))["leases"][0]["decision"] == "decline"
+    await until(lambda: count_with(network.answered, b'"renew"'), "the found lease is renewed")
+
+
+async def test_lost_response_does_not_stop_an_agent_that_cannot_claim(
+    connect: Callable[..., Any], network: FaultyTransport, world: World
+) -> None:
+    async with connect(world.agent("acme", "sender", verbs("main", "publish"))) as harness:
+        network.lose_response_to = b'"ask"'
+        await harness.call("ask", to="sender", payload={}, seconds=0)
+    stdio.Watchdog.return_value.ensure_running.assert_not_called()
