@@ -287,6 +287,11 @@ class StaleClaim(Conflict):
         generation: int | None = self._get("current_generation", int)
         return generation
 
+    @property
+    def question_id(self) -> str | None:
+        """The question that the event has asked since this lease, if the event is unfinished."""
+        return self._get("question_id", str) or None
+
 
 class ScheduleExists(Conflict):
     """This client already has a schedule with this name (409). Use `schedules.update`."""

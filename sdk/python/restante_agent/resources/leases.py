@@ -77,6 +77,8 @@ class LeaseCalls(Resource[Mode]):
         after_cursor: int | None = None,
         epoch: str | None = None,
         settlements: Sequence[types.Settlement] = (),
+        describe: bool = False,
+        answer_to: str | None = None,
     ) -> Call[types.Claim]:
         """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
 
@@ -94,6 +96,8 @@ class LeaseCalls(Resource[Mode]):
             after_cursor: A cursor to validate. It does not filter events.
             epoch: An epoch to validate.
             settlements: Applied before the claim, as by `leases.settle`. Check the claim's `results`.
+            describe: Add text for a model: each event's `description`, a `warning` and `advice`.
+            answer_to: The ID of a question that has ended. Claim only the event that waited for it.
 
         Raises:
             CursorGone: The cursor or the epoch is no longer valid.
@@ -111,6 +115,8 @@ class LeaseCalls(Resource[Mode]):
             wait_seconds=wait_seconds,
             after_cursor=after_cursor,
             epoch=epoch,
+            describe=describe or None,
+            answer_to=answer_to,
             **_group_by_operation(settlements),
         )
         path, hold_seconds = self._path("inbox/claim"), wait_seconds or 0.0
@@ -225,7 +231,7 @@ class Leases(Resource[Mode]):
     @endpoint
     def resume(
         self,
-        claim_id: str,
+        claim_id: str | None,
         held: Mapping[str, int] | None = None,
         *,
         running: Sequence[str] = (),
@@ -238,7 +244,7 @@ class Leases(Resource[Mode]):
         Repeating the call is safe. It claims no new events.
 
         Args:
-            claim_id: The ID of the earlier claim.
+            claim_id: The ID of the earlier claim, or None to resume only the leases in `held`.
             held: The generation of each event that you still work on, by event ID.
             running: The IDs of the events whose handlers may still fail. If one gets no lease, call
                 this again when its handler has ended. Until then, its attempt stays used.
@@ -259,15 +265,19 @@ class Leases(Resource[Mode]):
         runs = build_body(running=list(running) or None, failed=errors or None)
         request = build_post(
             self._path("inbox/claim"),
-            resume={"claim_id": claim_id, "events": events, **runs},
+            resume=build_body(claim_id=claim_id, events=events, **runs),
             consumer=consumer,
             lease_seconds=lease_seconds,
         )
         return Call(request, build_parser(types.Claim, sent_at=_get_sent_at))
 
     @endpoint
-    def list(self, *, consumer: str | None = None) -> Call[types.ActiveClaims]:
+    def list(
+        self, *, consumer: str | None = None, describe: bool = False
+    ) -> Call[types.ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`.
+
+        `describe` adds text for a model, as in `claim`.
 
         Raises:
             InsufficientScope: The token lacks the ``claim`` scope.
@@ -285,12 +295,14 @@ class Leases(Resource[Mode]):
                 if earlier is None:
                     return page
                 raw = {**page.raw, "events": [*earlier.raw["events"], *page.raw["events"]]}
-                return replace(earlier, events=earlier.events + page.events, raw=raw)
+                # The advice for one page can be wrong for the events of another.
+                advice = page.advice if page.advice == earlier.advice else None
+                return replace(earlier, events=earlier.events + page.events, advice=advice, raw=raw)
 
             token = None if earlier is None else earlier.raw["next_page_token"]
-            return Call(
-                build_get(path, consumer=consumer, page_token=token), parse, next_page=next_page
-            )
+            flag = "true" if describe else None
+            request = build_get(path, consumer=consumer, describe=flag, page_token=token)
+            return Call(request, parse, next_page=next_page)
 
         return page_after(None)
 

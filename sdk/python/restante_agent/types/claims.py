@@ -54,6 +54,7 @@ class ClaimedEvent(Event):
         answer: The answer to the event's latest `Ask`, or None if it has not asked.
         ordering_gap: How many numbers just before `ordering_sequence` were skipped, because those
             events were quarantined, cancelled or expired.
+        description: With `describe`, the event as text for a model. What others wrote is marked.
 
     """
 
@@ -63,6 +64,7 @@ class ClaimedEvent(Event):
     lease_remaining_ms: int = 0
     answer: Answer | None = None
     ordering_gap: int = 0
+    description: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +78,8 @@ class Claim(ListResult[ClaimedEvent]):
         reason: Why the server returned no events, such as ``paused`` or ``throttled``.
         throttled_until: When a throttled agent can claim again.
         spent: This `claim_id` was used before, and all its leases have ended.
+        warning: With `describe`, a sentence about the untrusted text in the descriptions.
+        advice: With `describe`, what a model should do with these events.
         sent_at: A `clock.elapsed_seconds` value that is no later than the start of the leases.
 
     """
@@ -88,14 +92,18 @@ class Claim(ListResult[ClaimedEvent]):
     throttled_until: datetime | None = None
     reason: str | None = None
     spent: bool = False
+    warning: str | None = None
+    advice: str | None = None
     sent_at: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveClaims(ListResult[ClaimedEvent]):
-    """A consumer's active leases."""
+    """A consumer's active leases. `warning` and `advice` are as in `Claim`."""
 
     events: tuple[ClaimedEvent, ...]
+    warning: str | None = None
+    advice: str | None = None
     sent_at: float = 0.0
 
 
