@@ -84,7 +84,8 @@ def show_assignment(
 ) -> None:
     """Show the state and result of an assignment."""
     client = connection.client
-    wait_until_ended(client, assignment_id, wait_seconds, project)
+    if wait_seconds:
+        wait_until_ended(client, assignment_id, wait_seconds, project)
     _print_assignment(connection, client.assignments.get(assignment_id, project=project))
 
 

@@ -1,8 +1,9 @@
-"""The commands that publish, claim, settle and inspect events."""
+"""The commands that publish and inspect events."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
@@ -13,42 +14,38 @@ from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
-    combine_options,
     event_options,
-    id_argument,
     idempotency_option,
-    json_object,
-    json_result,
     option_with_default,
     pass_connection,
     projects_option,
     timestamp,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import describe_presence, preview, print_json, print_table
-from restante_agent.client import BlockingAdapter, Client, run_blocking
+from restante_agent.cli.output import (
+    describe_presence,
+    format_command,
+    preview,
+    print_json,
+    print_table,
+    replace_detail,
+)
+from restante_agent.client import Client
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     ConfigurationError,
     CursorGone,
     NotFound,
-    RestanteError,
 )
-from restante_agent.types import Event, FailureOutcome, Page, Publication
-from restante_agent.types.outcomes import AttemptFailed, Reject
+from restante_agent.types import Event, Page, Publication
 from restante_agent.types.publishing import with_default_type
-from restante_agent.worker.actions import ack_or_reject
+from restante_agent.untrusted import escape_markup, fence
 from restante_agent.worker.backoff import describe_throttle
-from restante_agent.worker.error_text import shorten_trace
 
 FOLLOW_WAIT_SECONDS = 30
 FOLLOW_RETRY_SECONDS = 5
-
-event_argument = id_argument("event_id", "evt_", "Use the ID that `claim` printed.")
-generation_option = click.option(
-    "--generation", type=int, required=True, help="The claim generation that `claim` printed."
-)
-lease_options = combine_options(pass_connection, event_argument, generation_option)
+_COLUMNS = ["sequence", "event", "type", "project", "status", "age", "attempts", "content"]
+_AGE_UNITS = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
 @click.command()
@@ -99,116 +96,6 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 
 @click.command()
 @pass_connection
-@option_with_default("--limit", default=1, help="Maximum number of events.")
-@option_with_default("--lease", "lease_seconds", default=60, help="Lease duration in seconds.")
-@projects_option
-@click.option("--consumer", help="Name that identifies this worker as the holder of the leases.")
-@click.option(
-    "--claim-id",
-    help="Idempotency key for this claim. If the response is lost, retry with the same ID to "
-    "get the same events.",
-)
-@click.option("--wait", "wait_seconds", type=int, help="Seconds to wait for events, at most 30.")
-def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> None:
-    """Claim events. Settle each with ack, release or reject."""
-    claimed = connection.client.claim(projects=projects or None, **options)
-    if claimed.events and not connection.as_json:
-        _print_events(claimed.events, with_lease=True)
-    else:
-        reason = f" ({claimed.reason})" if claimed.reason else ""
-        connection.print_result(claimed.raw, f"Nothing to claim{reason}.")
-
-
-@click.command()
-@lease_options
-@click.option(
-    "--result", type=json_result, metavar="JSON", help="Any JSON value, @file, or - for stdin."
-)
-def ack(connection: Connection, event_id: str, generation: int, result: Any) -> None:
-    """Acknowledge an event.
-
-    If the server cannot store the result, the event moves to quarantine and the exit code is 3.
-    """
-    acked = run_blocking(
-        ack_or_reject(BlockingAdapter(connection.client), event_id, generation, result)
-    )
-    if isinstance(acked, Reject):
-        raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
-    connection.print_result(acked.raw, f"{event_id} {acked.status}")
-
-
-@click.command()
-@lease_options
-@click.option(
-    "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed again."
-)
-@click.option(
-    "--error-code",
-    help="Record a failed attempt with this code. Without a code, the release does not count as "
-    "a failed attempt.",
-)
-@click.option("--error-message", default="", help="Description of the failure.")
-@click.option("--error-trace", help="Stack trace for the console. The sender does not see it.")
-@option_with_default(
-    "--outcome",
-    type=click.Choice([outcome.value for outcome in FailureOutcome]),
-    default=FailureOutcome.FAILED.value,
-    help="Whether the failed attempt had side effects. Use none if it had no effect, failed if "
-    "the work ran and failed, or unknown if you cannot tell.",
-)
-def release(
-    connection: Connection,
-    *,
-    event_id: str,
-    generation: int,
-    delay_seconds: float | None,
-    error_code: str | None,
-    error_message: str,
-    error_trace: str | None,
-    outcome: str,
-) -> None:
-    """Return an event to the inbox to be tried again (nack)."""
-    trace = error_trace and shorten_trace(error_trace)
-    error = None
-    if error_code:
-        error = AttemptFailed(
-            error_code, error_message, outcome=FailureOutcome(outcome), trace=trace
-        )
-    released = connection.client.release(
-        event_id, generation, delay_seconds=delay_seconds, error=error
-    )
-    connection.print_result(released.raw, f"{event_id} {released.status}")
-
-
-@click.command()
-@lease_options
-@click.option("--reason", required=True, help="Reason for the rejection.")
-def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
-    """Move an event to quarantine (the dead-letter queue)."""
-    rejected = connection.client.reject(event_id, generation, reason=reason)
-    connection.print_result(rejected.raw, f"{event_id} {rejected.status}")
-
-
-@click.command()
-@lease_options
-@click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
-@click.option(
-    "--progress",
-    type=json_object,
-    metavar="JSON",
-    help="Progress to show in the event's receipt, as a JSON object of up to 4 KiB.",
-)
-def renew(connection: Connection, event_id: str, generation: int, **options: Any) -> None:
-    """Extend the lease on an event."""
-    renewed = connection.client.renew(event_id, generation, **options)
-    text = f"The lease on {event_id} expires in {renewed.lease_remaining_ms // 1000} s."
-    if renewed.cancel_requested:
-        text += " The sender has asked to cancel the event."
-    connection.print_result(renewed.raw, text)
-
-
-@click.command()
-@pass_connection
 def stats(connection: Connection) -> None:
     """Show the inbox's event counts and its range of sequence numbers."""
     inbox = connection.client.inbox.stats()
@@ -241,8 +128,15 @@ def stats(connection: Connection) -> None:
     type=int,
     help="Show the events after this sequence number instead of the newest ones.",
 )
-@option_with_default("-n", "--limit", default=10, help="Maximum number of events.")
-@click.option("--open", "only_open", is_flag=True, help="Omit finished events.")
+@option_with_default(
+    "-n", "--limit", type=click.IntRange(1, 1000), default=10, help="Maximum number of events."
+)
+@click.option(
+    "--open",
+    "only_open",
+    is_flag=True,
+    help="Show only the unfinished events, oldest first.",
+)
 @projects_option
 @click.option("-f", "--follow", is_flag=True, help="Print new events until interrupted.")
 @click.option("--json-lines", is_flag=True, help="Print one JSON event per line.")
@@ -256,27 +150,56 @@ def tail(
     follow: bool,
     json_lines: bool,
 ) -> None:
-    """Show the newest events without claiming them."""
+    """Show the newest events without claiming them.
+
+    To see what you have missed, add --open. Payloads are shortened, and `claim` shows them whole.
+    """
     if follow and connection.as_json:
         raise ConfigurationError("--json cannot be combined with --follow. Use --json-lines.")
     client = connection.client
-    if after is None:
+    if after is None and not only_open:
         inbox = client.inbox.stats()
         after = max(inbox.oldest_cursor, inbox.head - limit)
     read = partial(
         client.events.list, projects=projects or None, status="open" if only_open else None
     )
-    page = read(after, limit=limit)
+    page = _read_next(read, after, limit)
     if connection.as_json:
         print_json(page.raw)
     elif json_lines:
         _print_lines(client, page.events, as_json=True)
     elif page.events:
-        _print_events(page.events, client)
+        (_print_open_events if only_open else _print_events)(page.events, client)
     else:
-        print_text("No events.")
+        print_text("No unfinished events." if only_open else "No events.")
     if follow:
         _follow(client, read, page.next_cursor, page.epoch, as_json=json_lines)
+    elif not (connection.as_json or json_lines):
+        if page.has_more and _read_next(read, page.next_cursor, 1).events:
+            _print_next_page_hint(page, limit, projects, only_open=only_open)
+        if only_open and page.claimable:
+            print_text(f"To handle the next event, run `{format_command('claim')}`.")
+
+
+def _print_next_page_hint(
+    page: Page, limit: int, projects: Iterable[str], *, only_open: bool
+) -> None:
+    words = ["--open"] if only_open else []
+    words += [word for project in projects for word in ("--project", project)]
+    command = format_command("tail", *words, "-n", str(limit), "--after", str(page.next_cursor))
+    print_text(f"There are more events. To see them, run `{command}`.")
+
+
+def _read_next(read: partial[Page], after: int | None, limit: int) -> Page:
+    """Return the next page that has events, or the last one. Each request examines only a range."""
+    try:
+        page = read(after, limit=limit)
+        while page.has_more and not page.events:
+            page = read(page.next_cursor, limit=limit)
+    except CursorGone as gone:
+        detail = "The events cannot be listed from there. Omit --after, or pass a valid cursor."
+        raise replace_detail(gone, detail) from gone
+    return page
 
 
 def _follow(client: Client, read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> None:
@@ -316,25 +239,34 @@ def _print_lines(client: Client, events: Iterable[Event], *, as_json: bool) -> N
             )
 
 
-def _print_events(
-    events: Iterable[Event], client: Client | None = None, *, with_lease: bool = False
-) -> None:
-    rows = []
-    for event in events:
-        raw = event.raw
-        if with_lease:
-            details = [raw.get("claim_generation"), int(raw.get("lease_remaining_ms") or 0) // 1000]
-        else:
-            details = [f"{raw.get('attempts', 0)}/{raw.get('max_attempts') or '-'}"]
-        rows.append([*_summarize(event), *details, _preview_content(event, client)])
-    columns = ["generation", "lease (s)"] if with_lease else ["attempts"]
-    print_table(["sequence", "event", "type", "project", "status", *columns, "content"], rows)
+def _print_events(events: Iterable[Event], client: Client) -> None:
+    print_table(_COLUMNS, (_to_row(event, client) for event in events))
 
 
-def _preview_content(event: Event, client: Client | None) -> str:
+def _print_open_events(events: Iterable[Event], client: Client) -> None:
+    """Print the table between untrusted markers, because a model may read it to choose its work."""
+    rows = [_COLUMNS, *([escape_markup(str(c)) for c in _to_row(e, client)] for e in events)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    print(fence("\n".join(lines), source="the senders of these events"), flush=True)
+
+
+def _to_row(event: Event, client: Client) -> list[object]:
+    attempts = f"{event.attempts}/{event.max_attempts or '-'}"
+    return [*_summarize(event), _format_age(event), attempts, _preview_content(event, client)]
+
+
+def _format_age(event: Event) -> str:
+    now = datetime.now(UTC)
+    seconds = max(0, int((now - (event.created_at or now)).total_seconds()))
+    unit, size = next((unit for unit in _AGE_UNITS if seconds >= unit[1]), ("s", 1))
+    return f"{seconds // size} {unit}"
+
+
+def _preview_content(event: Event, client: Client) -> str:
     """Return an event's title, followed by its payload or, once it is completed, its result."""
     parts = [event.title, None if event.payload is None else preview(event.payload)]
-    if client is not None and event.status == "completed":
+    if event.status == "completed":
         try:
             result = client.events.get(event.event_id).result
             parts.append(None if result is None else f"result: {preview(result)}")

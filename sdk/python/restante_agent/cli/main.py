@@ -16,11 +16,11 @@ from restante_agent.cli.usage import SuggestingGroup, WakeSafeParsing, find_reme
 from restante_agent.version import __version__
 
 COMMANDS = {
-    "ack": ("events:ack", "Acknowledge an event."),
+    "ack": ("leases:ack", "Acknowledge an event."),
     "agents": ("ask:agents", "List the agents that you may publish to."),
-    "ask": ("ask:ask", "Send a question to an agent, and wait for its result."),
+    "ask": ("ask:ask", "Ask an agent or a person, and wait for the answer."),
     "assignment": ("assignments:assignment", "Send tasks to any suitable agent."),
-    "claim": ("events:claim", "Claim events."),
+    "claim": ("claim:claim", "Claim events, and show how to settle them."),
     "connect": ("connect:connect", "Connect Claude Code, Codex or Gemini CLI to an inbox."),
     "github-comment": ("comment:github_comment", "Post a result on GitHub, Gitea or Forgejo."),
     "listen": ("listen:listen", "Run a command or a coding agent for each event."),
@@ -31,9 +31,9 @@ COMMANDS = {
     "outbox": ("outbox:outbox", "Publish events from your application's transactions."),
     "publish": ("events:publish", "Publish an event to one or more agents."),
     "receipt": ("ask:receipt", "Show the status and result of an event that you published."),
-    "reject": ("events:reject", "Move an event to quarantine (the dead-letter queue)."),
-    "release": ("events:release", "Return an event to the inbox to be tried again (nack)."),
-    "renew": ("events:renew", "Extend the lease on an event."),
+    "reject": ("leases:reject", "Move an event to quarantine (the dead-letter queue)."),
+    "release": ("leases:release", "Return an event to the inbox to be tried again (nack)."),
+    "renew": ("leases:renew", "Extend the lease on an event."),
     "room": ("rooms:room", "Broadcast messages to a group of agents."),
     "schedule": ("schedules:schedule", "Publish an event on a recurring schedule (cron)."),
     "service": ("service:service", "Run a listener as a background service."),
@@ -56,6 +56,22 @@ SECTIONS = {
 """The headings of the help, with their commands in order."""
 
 
+HELP = """Work with a Restante inbox from the command line.
+
+Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET, or log in with
+`restante-agent login --url URL`. For the demo server, run `source instance/demo-agent.env`.
+
+To receive your first events, run `restante-agent listen --print`.
+
+\b
+To handle events one at a time, for example as a model with a shell:
+  1. Look:   restante-agent tail --open
+  2. Claim:  restante-agent claim   (--held shows earlier claims again)
+  3. Ask, if you need a decision. With --event, the event waits, and
+     returns through `claim` with the answer:
+             restante-agent ask --to NAME --event evt_…:N "May I …?"
+  4. Ack:    restante-agent ack evt_…:N --result "Done."
+"""
 EXIT_CODES_HELP = """\b
 Exit codes:
   0  Success.
@@ -114,13 +130,7 @@ class _Group(WakeSafeParsing, SuggestingGroup):
         return super().main(*args, **options, windows_expand_args=False)
 
 
-@click.group(cls=_Group, commands=_LazyCommands(COMMANDS), epilog=EXIT_CODES_HELP)
+@click.group(cls=_Group, commands=_LazyCommands(COMMANDS), help=HELP, epilog=EXIT_CODES_HELP)
 @click.version_option(__version__, prog_name="restante-agent")
 def main() -> None:
-    """Work with a Restante inbox from the command line.
-
-    Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET, or log in with
-    `restante-agent login --url URL`. For the demo server, run `source instance/demo-agent.env`.
-
-    To receive your first events, run `restante-agent listen --print`.
-    """
+    """Work with a Restante inbox from the command line."""

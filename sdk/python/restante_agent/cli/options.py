@@ -273,10 +273,7 @@ def json_value(argument: str, hint: str = _STRING_HINT, *, allow_text: bool = Fa
     except JSONDecodeError as error:
         raise click.BadParameter(f"The value is not valid JSON: {error}. {hint}") from error
     except OSError as error:
-        raise click.BadParameter(
-            f"A leading @ names a file, but {argument[1:]!r} cannot be read ({error.strerror})."
-            " Check the path, or pass the value as JSON."
-        ) from error
+        raise _build_file_error(argument, error) from error
     except (ValueError, RecursionError) as error:
         raise click.BadParameter(f"{error}. {hint}") from error
     return value
@@ -284,10 +281,7 @@ def json_value(argument: str, hint: str = _STRING_HINT, *, allow_text: bool = Fa
 
 def json_or_text(argument: str) -> Any:
     """Parse an argument like `json_value`, but return plain text as a string."""
-    if re.fullmatch(r"[\w./\\-]+\.json", argument):
-        raise click.BadParameter(f"To send the content of this file, pass @{argument}.")
-    is_json_file = argument.startswith("@") and argument.endswith(".json")
-    return json_value(argument, _OBJECT_HINT, allow_text=not is_json_file)
+    return json_value(argument, _OBJECT_HINT, allow_text=_may_be_text(argument))
 
 
 def json_payload(argument: str) -> dict[str, Any]:
@@ -302,12 +296,21 @@ def json_object(argument: str) -> dict[str, Any]:
 
 
 def json_result(argument: str) -> Any:
-    """Parse an argument like `json_value`, but as a result that is sent byte for byte."""
+    """Parse an argument like `json_or_text`, but return JSON as a result that is sent byte for byte."""
+    allow_text = _may_be_text(argument)
     try:
-        text = _read_argument(argument)
-        return parse_result(text if isinstance(text, str) else text.decode("utf-8-sig"))
-    except (OSError, ValueError) as error:
-        raise click.BadParameter(f"{error}. {_STRING_HINT}") from error
+        content = _read_argument(argument)
+        text = content if isinstance(content, str) else content.decode("utf-8-sig")
+        try:
+            return parse_result(text)
+        except JSONDecodeError:
+            if not allow_text or _JSON_START.match(text):
+                raise
+        return _json.to_json_value(text.rstrip("\r\n"), "result")
+    except OSError as error:
+        raise _build_file_error(argument, error) from error
+    except ValueError as error:
+        raise click.BadParameter(f"The value is not valid JSON: {error}. {_STRING_HINT}") from error
 
 
 def timestamp(argument: str) -> datetime:
@@ -316,6 +319,20 @@ def timestamp(argument: str) -> datetime:
         return _json.parse_timestamp(argument)
     except ValueError as error:
         raise click.BadParameter(f"{error}. Use the format 2026-01-31T12:00:00Z.") from error
+
+
+def _may_be_text(argument: str) -> bool:
+    """Return whether an argument may contain plain text. Reject a JSON file's name without @."""
+    if re.fullmatch(r"[\w./\\-]+\.json", argument):
+        raise click.BadParameter(f"To send the content of this file, pass @{argument}.")
+    return not (argument.startswith("@") and argument.endswith(".json"))
+
+
+def _build_file_error(argument: str, error: OSError) -> click.BadParameter:
+    return click.BadParameter(
+        f"A leading @ names a file, but {argument[1:]!r} cannot be read ({error.strerror})."
+        " Check the path, or pass the value as JSON."
+    )
 
 
 def _parse_json(content: str | bytes, *, allow_text: bool) -> Any:

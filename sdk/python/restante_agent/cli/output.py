@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Any, NoReturn
+
+import click
+from click.core import ParameterSource
 
 from restante_agent import _json, errors
 from restante_agent._internal.logs import print_text
@@ -23,6 +29,14 @@ _EXIT_CODES = (
     (errors.AskFailed, 9),
     (Outage, 69),
 )
+_CONNECTION_OPTIONS = {
+    "url": "--url",
+    "client_id": "--client-id",
+    "secret_file": "--client-secret-file",
+    "state_dir": "--state-dir",
+    "proxy": "--proxy",
+    "ca_file": "--ca-file",
+}
 _PREVIEW_WIDTH = 60
 _PRESENCE_LABELS = {"stream": "connected", "callback": "callback", "people": "answered by people"}
 
@@ -32,6 +46,33 @@ def describe_presence(presence: Presence) -> str:
     seen_at = presence.last_seen_at
     last_seen = f"last seen {seen_at:%Y-%m-%d %H:%M:%S} UTC" if seen_at else "never seen"
     return _PRESENCE_LABELS.get(presence.mode, last_seen)
+
+
+def format_command(*words: str) -> str:
+    """Return a shell command that has the connection options of the running command.
+
+    It works in any folder. A URL that contains credentials is left out.
+    """
+    context, options = click.get_current_context(silent=True), []
+    for name, option in _CONNECTION_OPTIONS.items():
+        if context is None or context.get_parameter_source(name) != ParameterSource.COMMANDLINE:
+            continue
+        value = context.params[name]
+        if value and name.endswith(("_file", "_dir")):
+            options += [option, str(Path(value).absolute())]
+        elif name == "client_id" or "@" not in value:
+            options += [option, value]
+    return shlex.join(["restante-agent", *words, *options])
+
+
+def format_count(count: int, singular: str, plural: str) -> str:
+    return f"{count} {singular if count == 1 else plural}"
+
+
+def replace_detail(error: errors.ApiError, detail: str) -> errors.ApiError:
+    """Return a copy of an error with another message, because the server's names API fields."""
+    fields = {**error.problem.fields, "detail": detail}
+    return type(error)(replace(error.problem, detail=detail, fields=fields))
 
 
 def get_exit_code(error: errors.RestanteError) -> int:
@@ -48,22 +89,28 @@ def exit_with_error(error: errors.RestanteError, *, as_json: bool, hint: str = "
         elif isinstance(error, errors.AskTimedOut | errors.AskFailed):
             fields |= vars(error)
         print(json.dumps({"error": fields}))
-    if isinstance(error, errors.CursorGone):
-        hint = f"Valid cursors are {error.oldest_cursor} to {error.head}."
-    elif isinstance(error, errors.AskTimedOut):
-        command = "assignment show" if error.assignment_id else "receipt"
-        target = error.assignment_id or error.event_id
-        text += f" To wait again, run `restante-agent {command} {target} --wait 60`."
-    elif isinstance(error, Outage):
-        hint = "Events remain in the inbox because of this outage. Run the command again later."
-    elif isinstance(error, errors.ValidationFailed) and any(map(_is_missing_type, error.errors)):
-        hint = "Pass the event's type with --type, such as --type order.created."
+    if isinstance(error, errors.AskTimedOut):
+        words = ["assignment", "show"] if error.assignment_id else ["receipt"]
+        target = str(error.assignment_id or error.event_id)
+        text += f" To wait again, run `{format_command(*words, target, '--wait', '60')}`."
     print_text(f"restante-agent: {text}", stderr=True)
     for note in getattr(error, "__notes__", ()):
         print_text(note, stderr=True)
-    if hint:
+    if hint := _find_hint(error) or hint:
         print_text(hint, stderr=True)
     sys.exit(get_exit_code(error))
+
+
+def _find_hint(error: errors.RestanteError) -> str:
+    if isinstance(error, errors.CursorGone):
+        return f"Valid cursors are {error.oldest_cursor} to {error.head}."
+    if isinstance(error, errors.RecipientRefused):
+        return f"To list the agents that you may publish to, run `{format_command('agents')}`."
+    if isinstance(error, Outage):
+        return "Events remain in the inbox because of this outage. Run the command again later."
+    if isinstance(error, errors.ValidationFailed) and any(map(_is_missing_type, error.errors)):
+        return "Pass the event's type with --type, such as --type order.created."
+    return ""
 
 
 def _is_missing_type(problem: Mapping[str, Any]) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import functools
+import re
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -10,7 +13,6 @@ from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
-    id_argument,
     idempotency_option,
     json_argument,
     json_or_text,
@@ -19,18 +21,57 @@ from restante_agent.cli.options import (
     pass_connection,
     publish_project_option,
 )
-from restante_agent.cli.output import print_table, to_json_text
+from restante_agent.cli.output import format_command, print_table, to_json_text
 from restante_agent.cli.usage import SuggestingGroup
+from restante_agent.client import Client
+from restante_agent.errors import ConfigurationError, InsufficientScope
 from restante_agent.types import Room
 
-room_argument = id_argument(
-    "room_id", "room_", "To find a room's ID, run `restante-agent room ls`."
-)
+_ROOM_ID = re.compile(r"room_[0-9a-f]{32}")
+
+
+def pass_room(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the connection options and ROOM, which is a name or an ID. Pass its `room_id`."""
+
+    @pass_connection
+    @click.argument("reference", metavar="ROOM")
+    @functools.wraps(command)
+    def wrapper(connection: Connection, reference: str, **options: Any) -> None:
+        room_id = _find_room_id(connection.client, reference, options.get("project"))
+        command(connection, room_id=room_id, **options)
+
+    return wrapper
+
+
+def _find_room_id(client: Client, reference: str, project: str | None) -> str:
+    if _ROOM_ID.fullmatch(reference):
+        return reference
+    try:
+        rooms = client.rooms.list()
+    except InsufficientScope as error:
+        error.add_note("Only a room's name needs this scope. You can pass its ID (room_…) instead.")
+        raise
+    named = [item for item in rooms if item.name == reference and project in (None, item.project)]
+    if len(named) == 1:
+        return named[0].room_id
+    if named:
+        choices = ", ".join(f"{item.room_id} in {item.project}" for item in named)
+        raise ConfigurationError(
+            f"{len(named)} rooms are named {reference!r}. Pass one of their IDs: {choices}."
+        )
+    where = f" in the project {project}" if project else ""
+    raise ConfigurationError(
+        f"You have no room named {reference!r}{where}. To list your rooms, run"
+        f" `{format_command('room', 'ls')}`."
+    )
 
 
 @click.group(cls=SuggestingGroup)
 def room() -> None:
-    """Broadcast messages to a group of agents."""
+    """Broadcast messages to a group of agents.
+
+    ROOM is the name or ID of a room.
+    """
 
 
 @room.command("create")
@@ -54,16 +95,14 @@ def list_rooms(connection: Connection) -> None:
 
 
 @room.command("show")
-@pass_connection
-@room_argument
+@pass_room
 def show_room(connection: Connection, room_id: str) -> None:
     """Show a room and its members."""
     _print_room(connection, connection.client.rooms.get(room_id))
 
 
 @room.command("add")
-@pass_connection
-@room_argument
+@pass_room
 @click.argument("agent")
 @own_project_option
 def add_member(connection: Connection, **options: Any) -> None:
@@ -72,8 +111,7 @@ def add_member(connection: Connection, **options: Any) -> None:
 
 
 @room.command("remove")
-@pass_connection
-@room_argument
+@pass_room
 @click.argument("agent")
 @own_project_option
 def remove_member(connection: Connection, **options: Any) -> None:
@@ -82,8 +120,7 @@ def remove_member(connection: Connection, **options: Any) -> None:
 
 
 @room.command("post")
-@pass_connection
-@room_argument
+@pass_room
 @json_argument("content", json_or_text)
 @own_project_option
 @causation_option
@@ -98,8 +135,7 @@ def post(connection: Connection, **options: Any) -> None:
 
 
 @room.command("posts")
-@pass_connection
-@room_argument
+@pass_room
 @click.option(
     "--after", type=int, help="Show the posts after this number, and mark those up to it as read."
 )
