@@ -95,18 +95,20 @@ def use_lease(client: Client, lease: Lease, send: Callable[[int], T]) -> T:
         try:
             return send(lease.generation)
         except StaleClaim as stale:
-            generation = _resume(client, lease, stale) or _find_resumed(client, lease, stale)
-            # A resumption can change the event even without a lease, so get a current error.
-            return send(generation or lease.generation)
+            may_resume = stale.reason in _RESUMABLE_REASONS and not stale.question_id
+            resumed = _resume(client, lease) if may_resume else None
+            generation = resumed or _find_last_generation(client, lease, stale)
+            # A resumption can change the event even without a lease, so its error may be outdated.
+            if generation == lease.generation and not may_resume:
+                raise
+            return send(generation)
     except StaleClaim as stale:
         detail = f"Nothing was changed. {_explain_stale_claim(lease, stale)}"
         raise replace_detail(stale, detail) from stale
 
 
-def _resume(client: Client, lease: Lease, stale: StaleClaim) -> int | None:
+def _resume(client: Client, lease: Lease) -> int | None:
     """Return the generation under which a lease continues, or None if it cannot."""
-    if stale.reason not in _RESUMABLE_REASONS or stale.question_id:
-        return None
     resumed = client.leases.resume(
         None,
         {lease.event_id: lease.generation},
@@ -116,14 +118,14 @@ def _resume(client: Client, lease: Lease, stale: StaleClaim) -> int | None:
     return next((e.claim_generation for e in resumed if e.event_id == lease.event_id), None)
 
 
-def _find_resumed(client: Client, lease: Lease, stale: StaleClaim) -> int | None:
+def _find_last_generation(client: Client, lease: Lease, stale: StaleClaim) -> int:
     """Return the last generation of a lease that has ended, so that a repeat gets its result."""
     if (stale.current_generation or 0) <= lease.generation:
-        return None
+        return lease.generation
     try:
         timeline = client.events.get(lease.event_id).timeline
     except InsufficientScope:
-        return None
+        return lease.generation
     resumed = {entry.generation for entry in timeline if entry.kind == "resumed"}
     generation = lease.generation
     while generation + 1 in resumed:
