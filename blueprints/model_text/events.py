@@ -187,7 +187,7 @@ def _list_notes(event: Event, background: Background) -> Iterator[str]:
     if event["reply_to"]:
         yield "The sender expects a message. Publish your reply to the agent in reply_to."
     if background.later_events:
-        yield "Later events with this ordering key wait in the inbox, and may change this request."
+        yield "Later events with this ordering key may change this request. The inbox lists them."
     if event["claim_generation"] > len(background.outcomes) + 1:
         yield "This event was claimed before. Check whether work on it has already begun."
 

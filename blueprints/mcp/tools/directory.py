@@ -34,7 +34,8 @@ def agents(
             entry["is_you"] = True
     step = (
         "Call ask or publish with a name as to. An offline agent gets your message when it returns. "
-        "If the presence is people, a person answers: send text, and optionally a proposal or choices."
+        "If the presence is people, a person answers. Put the question in payload.text, and "
+        "optionally a value to approve in payload.proposal or a list of strings in payload.choices."
     )
     content = Untrusted.of(list(map(drop_empty, entries)), source=build_source("agents", query))
     return {

@@ -45,11 +45,12 @@ def _list_entries(context: ToolContext, project: str | None, after: int, limit: 
     query = {"projects": project, "after_revision": after or None, "limit": limit}
     page = context.call("agents.list_memory_changes", query=query).content
     given = {"project": project, "after": after, "limit": limit}
+    last = "There are no more keys." if after or page["entries"] else "Your memory has no keys."
     more = f"Call memory_get with after={page['memory_revision']} for more keys."
     return {
         "memory_revision": page["memory_revision"],
         "untrusted_content": _describe_entries(page["entries"], given),
-        "next": more if page["has_more"] else "There are no more keys.",
+        "next": more if page["has_more"] else last,
     }
 
 

@@ -335,10 +335,11 @@ def _choose_step(
     event_id, status = found["event_id"], found["status"]
     task_step = explain_task(context, load_task(context, event_id)) if has_task else ""
     if status in OPEN_STATUSES:
-        step = f"There is no answer yet. {task_step or _describe_wait(event_id)}"
+        advice = f"{task_step} {context.describe_held()}" if has_task else ""
+        step = f"There is no answer yet. {advice.strip() or _describe_wait(context, event_id)}"
         if status == "pending" and found["last_error"]:
             step = f"An attempt has failed (see last_error), and a retry will follow. {step}"
-        return step + _describe_own_work(context)
+        return step
     if _is_loop(found):
         step = _LOOP_STEP
     elif decision or has_task:
@@ -358,7 +359,7 @@ def _get_assignment(context: ToolContext, assignment_id: str, wait: Wait) -> Res
     if state != "assigned" and event_id is not None:
         _dismiss_report(context, found["project"], event_id, state)
     if state == "assigned":
-        step = f"There is no answer yet. {_describe_wait(event_id)}{_describe_own_work(context)}"
+        step = f"There is no answer yet. {_describe_wait(context, event_id)}"
     elif state == "completed":
         step = _ANSWERED if found["result"] else "The agent has completed it without a result."
     elif state == "unroutable" and found["reason"] == LOOP_REASON:
@@ -380,14 +381,12 @@ def _get_assignment(context: ToolContext, assignment_id: str, wait: Wait) -> Res
     }
 
 
-def _describe_wait(event_id: str) -> str:
-    return f"To wait, call receipt with event_id={event_id} and seconds."
-
-
-def _describe_own_work(context: ToolContext) -> str:
-    """Advise against a wait while the inbox has work, because the recipient may be waiting too."""
-    count = _count_own_work(context)
-    return f" But first call claim, because your own inbox has {count} waiting." if count else ""
+def _describe_wait(context: ToolContext, event_id: str) -> str:
+    """Say how to wait. The caller's own work comes first, because the recipient may wait for it."""
+    step = f"To wait, call receipt with event_id={event_id} and seconds."
+    if count := _count_own_work(context):
+        step += f" But first call claim, because your own inbox has {count} waiting."
+    return step
 
 
 def _is_loop(found: dict[str, Any]) -> bool:

@@ -231,6 +231,16 @@ export interface ClaimRequest extends SettleRequest {
    * again. The response lists the claim's live leases. Stop working on any other event.
    */
   resume?: JsonObject | null;
+  /**
+   * The ID of a question. Claim only the event that has waited for it, if the question has ended and the event was
+   * not claimed since. The request does not wait.
+   */
+  answerTo?: string | null;
+  /**
+   * Add text for a language model: a `description` of each event, with its age, last error and earlier questions,
+   * and the response's `warning` and `advice`. Defaults to `false`.
+   */
+  describe?: boolean;
   /** The projects to claim from. Defaults to all projects that the token covers. */
   projects?: string[] | null;
   /** How long to wait for events if there are none, in seconds (long polling). Defaults to `0`. */
@@ -244,6 +254,13 @@ export interface ClaimRequest extends SettleRequest {
 /** The claimed events, and when to poll again. */
 export interface ClaimResponse {
   events: ClaimedEvent[];
+  /**
+   * Present with `describe`, if there are events. It says that the text between the markers is untrusted. Show it
+   * before the descriptions.
+   */
+  warning?: string | null;
+  /** Present with `warning`. It says what to do with the events. */
+  advice?: string | null;
   /** Present if the request had `ack`, `release`, `reject` or `renew`. It has one result per event, in that order. */
   results?: SettleResult[] | null;
   /** The idempotency key of this claim. */
@@ -291,6 +308,11 @@ export interface ClaimedEvent extends Event {
    * Present if there are any.
    */
   ordering_gap?: number | null;
+  /**
+   * Present with `describe`. The event as text for a language model. What others wrote is escaped, and is between
+   * two markers.
+   */
+  description?: string | null;
 }
 
 /** The number of events that were completed. */

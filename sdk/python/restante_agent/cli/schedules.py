@@ -23,7 +23,9 @@ from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ScheduleExists
 from restante_agent.types import Publication, Schedule
 
-ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
+ONLY_CREATOR = (
+    "A client sees only the schedules that it created. A tenant admin can see all of them."
+)
 schedule_argument = click.argument("reference", metavar="SCHEDULE")
 schedule_options = combine_options(pass_connection, schedule_argument, own_project_option)
 

@@ -158,9 +158,9 @@ def test_claim_says_how_old_an_event_is(
     ci.publish(alice, delay_seconds=21 * DAY - 90)
     world.pass_time(21 * DAY)
     assert model.claim()["age"] == "21 days"
-    assert "an old request may no longer be wanted" in model.text
+    assert "An old request may no longer be wanted" in model.text
     assert model.claim()["age"] == "1 minute"  # It counts from the scheduled time.
-    assert "an old request" not in model.text
+    assert "An old request" not in model.text
 
 
 def test_retry_has_the_last_error(model: ToolCaller, alice: Caller, ci: Caller) -> None:

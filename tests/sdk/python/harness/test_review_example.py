@@ -72,16 +72,13 @@ def author_script(may_ask: Event) -> Script:
     tell(f"Claude Code finds {reviewer['name']} in the directory.")
     may_ask.wait()
     request = {"to": reviewer["name"], "payload": {"diff": event["payload"]["diff"]}}
-    assert "delivery_report" in (yield "ask", {**request, "lease": lease, "seconds": 1})
+    assert "with its answer" in (yield "ask", {**request, "lease": lease, "seconds": 1})
     tell("Claude Code has asked for a review, and ends its turn without an answer.")
     yield END_TURN
-    output = yield "claim", {}
-    assert lease.startswith(read_field(output, "task_event_id"))
-    report_lease, report = read_field(output, "lease"), (yield from read_content(output))
-    review = report["payload"]["result"]
-    tell(f"Claude Code is woken and gets the review: {review}")
+    lease, event = yield from claim()
+    review = event["answer"]["result"]
+    tell(f"Claude Code is woken and gets the pull request back with the review: {review}")
     yield "ack", {"lease": lease, "result": review}
-    yield "ack", {"lease": report_lease}
 
 
 def unlucky_reviewer_script(has_claimed: Event, is_killed: Event) -> Script:
@@ -150,7 +147,7 @@ def test_review_reaches_claude_code_once_although_codex_is_killed(
         (request,) = reviewer_inbox.events.list().events
         assert (request.status, request.attempts) == ("completed", 1)
         events = [(event.type, event.status) for event in author_inbox.events.list().events]
-        assert events == [("pull_request", "completed"), ("delivery_report", "completed")]
+        assert events == [("pull_request", "completed")]
         tell("The pull request is completed. Claude Code got the review exactly once.")
 
     conversation = interactive.read_conversation(claude)
