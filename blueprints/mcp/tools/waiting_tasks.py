@@ -51,8 +51,9 @@ def explain_task(context: ToolContext, task: Task | None) -> str:
     if awaits_answer(task.row):
         question_id = encode_id(Prefix.EVENT, not_null(task.row.question_id))
         return (
-            "The task waits without a lease, and claim will return it with its answer, also in a "
-            "later session. Do not work on it or ask again. You need not wait for it, but if you "
-            f"want to, call receipt with event_id={question_id} and seconds."
+            "The task waits without a lease, and claim will return it with its answer or the "
+            "question's expiry, also in a later session. Do not work on it or ask again. You need "
+            f"not wait for it, but if you want to, call receipt with event_id={question_id} and "
+            "seconds."
         )
     return "The task will return with its answer through claim. Do not work on it before then."

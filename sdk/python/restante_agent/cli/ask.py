@@ -55,7 +55,6 @@ _NOT_WITH_EVENT = {
     "capability": "Name the recipient with --to.",
     "causation_id": "Remove it, because the event is the cause.",
     "idempotency_key": "Remove it, because a repeat asks nothing.",
-    "require_person": "Remove it. The event returns with a decision only if a person answered.",
 }
 
 wait_option = click.option(
@@ -114,7 +113,8 @@ def agents(connection: Connection, **filters: str | None) -> None:
 @click.option(
     "--require-person",
     is_flag=True,
-    help="Accept only a person's answer, and print it with answered_by.",
+    help="Accept only a person's answer, and print it with answered_by. With --event, the event"
+    " returns with any answer, and has answered_by only if a person gave it.",
 )
 @idempotency_option
 def ask(
@@ -170,6 +170,7 @@ def _warn_if_events_are_held(connection: Connection) -> None:
 
 
 def _build_question(options: dict[str, Any]) -> Ask:
+    del options["require_person"]  # The event always shows whether a person answered.
     for name, reason in _NOT_WITH_EVENT.items():
         if options.pop(name):
             option = f"--{name.replace('_', '-')}"
@@ -213,7 +214,8 @@ def _ask_about_event(connection: Connection, lease: Lease, question: Ask, timeou
     if claimed is None:
         print_text(
             f"There is no answer yet. {lease.event_id} waits, and will return with its answer through"
-            f" `{format_command('claim')}`. Do not ask again, and do not work on the event until then."
+            f" `{format_command('claim')}`, or when the question expires. Do not ask again, and do not"
+            " work on the event until then."
         )
     elif claimed.events:
         print_claimed(claimed)
