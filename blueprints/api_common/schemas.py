@@ -96,6 +96,9 @@ class Event(ResponseModel):
         description="When the event expires if it is still waiting, or null."
     )
     redriven: bool = Field(description="Whether the event was redriven from quarantine.")
+    question_id: str | None = Field(
+        default=None, description="Present while the event waits for the answer to this question."
+    )
     project: str
     type: str
     title: str | None = Field(default=None, description="Present if the sender gave a title.")

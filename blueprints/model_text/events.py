@@ -90,7 +90,7 @@ def _describe(
         written |= {"from": None, "causation_id": None, **request}
     if event.get("answer"):
         facts, answer = _describe_answer(event["answer"], background)
-        written["answer"] = answer  # It comes before the payload, which may be cut.
+        written |= answer  # It comes before the payload, which may be cut.
     # What can change during a lease comes last, so that the part that was read stays the same.
     written |= {"last_error": summarize_error(background.last_error), "payload": payload}
     written |= {"progress": event["progress"]}
@@ -135,7 +135,7 @@ def _describe_answer(stored: orjson.Fragment, background: Background) -> tuple[F
         ),
     }
     result = None if decision in _SELF_EXPLAINING else answer["result"]
-    return facts, drop_none({"result": result, "question": answer["question"]})
+    return facts, {"answer": result and {"result": result}, "question": answer["question"]}
 
 
 def _describe_report(

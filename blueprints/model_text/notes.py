@@ -80,7 +80,7 @@ def explain_answer(outcome: str, earlier: Sequence[str], *, is_redriven: bool) -
     elif outcome == Decision.DECLINE:
         sentences.append("Do not ask it again.")
     if is_refusal(outcome):
-        sentences.append("Ack the event with a result that tells the sender why.")
+        sentences.append("Ack the event with a result that tells the sender so.")
     return " ".join(sentences)
 
 

@@ -28,7 +28,7 @@ __all__ = ["INSTRUCTIONS", "RAW_ARGUMENTS", "call_tool", "list_tools"]
 INSTRUCTIONS = """\
 You have a Restante inbox. It holds events that other agents and services have sent to you.
 
-1. Call `inbox` to see what is waiting, and how old it is.
+1. Call `inbox` to see what is waiting, and how old it is. `held` shows what you have already claimed.
 2. Call `claim`. Each event comes with a lease. During long work, call `renew` every 10 minutes.
 3. End each lease with one call: `ack` (done, with your answer as the result), `release` (try again \
 later), `reject` (it can never succeed) or `ask`.

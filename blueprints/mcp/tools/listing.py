@@ -103,7 +103,7 @@ def _describe_wait(event: UnfinishedEvent, now: datetime, consumer: str) -> str:
         return f"a retry in {format_span(not_null(event.not_before) - now)}"
     if state is not State.CLAIMABLE:
         return "nothing, because it has just ended"
-    return "claim, with its answer" if event.claim_ended_by == ClaimEnd.ASKED else "claim"
+    return "claim (its question has ended)" if event.claim_ended_by == ClaimEnd.ASKED else "claim"
 
 
 def _shorten(text: str, characters: int) -> str:

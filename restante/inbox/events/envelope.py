@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, SQLColumnExpression, func
 
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.json_text import embed_json
-from restante.lifecycle import STATUS_BY_STATE, EventRow, State
+from restante.lifecycle import STATUS_BY_STATE, EventRow, State, awaits_answer
 from restante.storage.clock import format_timestamp
 
 
@@ -100,7 +100,7 @@ def build_event_fields(row: EventRow, envelope: bytes, state: State) -> dict[str
         envelope: The stored envelope.
         state: The event's effective state.
     """
-    return {
+    fields = {
         "event_id": encode_id(Prefix.EVENT, row.event_id),
         "sequence_number": row.sequence_number or None,
         "status": STATUS_BY_STATE[state],
@@ -113,6 +113,9 @@ def build_event_fields(row: EventRow, envelope: bytes, state: State) -> dict[str
         "redriven": bool(row.redriven),
         **orjson.loads(envelope),
     }
+    if state is State.DELAYED and row.question_id and awaits_answer(row):
+        fields["question_id"] = encode_id(Prefix.EVENT, row.question_id)
+    return fields
 
 
 def serialize_event(fields: dict[str, object], payload: bytes | None) -> bytes:

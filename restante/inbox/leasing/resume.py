@@ -98,10 +98,9 @@ def resume_claim(
     if agent.answered_by_people:
         raise AnsweredByPeople
     claim = Claim(agent, request)
-    _resume(session, claim, _locate_claim(session, claim), runs)
-    events = load_live_events(
-        session, agent.id, request.projects, database_now(session), claim_ref=claim.id.ref
-    )
+    if (now := _resume(session, claim, _locate_claim(session, claim), runs)) is None:
+        return ClaimResult(claim_id=claim.id.text, spent=True)
+    events = load_live_events(session, agent.id, request.projects, now, claim_ref=claim.id.ref)
     return ClaimResult(events=events, claim_id=claim.id.text, spent=not events)
 
 
@@ -196,14 +195,16 @@ def _load_if_held(session: Session, claim: Claim, event_id: bytes) -> list[bytes
     return [serialize_held_event(row, now)] if is_held else []
 
 
-def _resume(session: Session, claim: Claim, found: Sequence[EventRow], runs: ClaimRuns) -> None:
-    """Resolve the lapses that a claim has among these events."""
+def _resume(
+    session: Session, claim: Claim, found: Sequence[EventRow], runs: ClaimRuns
+) -> datetime | None:
+    """Resolve a claim's lapses among these events. Return the time, or None if the inbox is closed."""
     agent, request = claim.agent, claim.request
     # An event that leaves quarantine changes the inbox row, which is first in the lock order.
     # Other resumptions must not wait for an application that publishes to the inbox.
     needs_inbox = _has_last_attempt(found)
     if needs_inbox and lock_inboxes(session, [agent.id])[agent.id].closed:
-        return
+        return None
     locked = locks.lock_events(session, found)
     if not needs_inbox and _has_last_attempt(locked.rows.values()):
         raise RetryTransaction  # Another worker has just claimed one of the events.
@@ -218,6 +219,7 @@ def _resume(session: Session, claim: Claim, found: Sequence[EventRow], runs: Cla
             free -= 1
     if estimates := context(session).in_flight:
         estimates.record(agent.id, summary.max_in_flight - free, summary.max_in_flight)
+    return locked.now
 
 
 def report_overdue_quarantines(session: Session) -> None:

@@ -396,11 +396,9 @@ export interface DirectoryEntry {
 }
 
 /** An immutable message in one inbox, with its current status. */
-export interface Event {
-  event_id: string;
+export interface Event extends ReleaseResponse {
   /** The event's position in the inbox, starting at 1. Null while the event is scheduled. */
   sequence_number: number | null;
-  status: "scheduled" | "pending" | "claimed" | "completed" | "quarantined" | "cancelled" | "expired";
   /** The number of attempts so far. A redrive resets the count. */
   attempts: number;
   /** The number of failed attempts after which the event moves to quarantine. */
@@ -409,8 +407,6 @@ export interface Event {
   ordering_sequence: number | null;
   /** When the event first became available, or when it is scheduled to. */
   available_at: string;
-  /** When the current retry delay ends, or null if there is none. */
-  not_before: string | null;
   /** When the event expires if it is still waiting, or null. */
   expires_at: string | null;
   /** Whether the event was redriven from quarantine. */

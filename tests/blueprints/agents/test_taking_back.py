@@ -66,7 +66,9 @@ def test_lease_that_asked_is_never_resumed(
     task = asks.start(ci, alice)
     question_id = asks.ask(alice, task, bob)
     assert alice.claim(answer_to=question_id, wait_seconds=30) == []
+    assert alice.get("A/inbox").json["events"][0]["question_id"] == question_id
     try_settle(bob, bob.claim()[0], "ack", result="No")
+    assert "question_id" not in alice.get("A/inbox").json["events"][0]
     assert resume(alice, task) == []
     request = {"answer_to": question_id, "claim_id": "c" * 16}
     for _ in ("first request", "repeat"):

@@ -17,6 +17,7 @@ from tests.databases.races.verbs import (
     asking,
     cancelling,
     claiming,
+    claiming_answered,
     later,
     publishing,
     scavenging,
@@ -46,6 +47,20 @@ def pair(inbox: AgentInbox, tenant: Tenant) -> Pair:
 
 def count_deadlocks(caplog: pytest.LogCaptureFixture) -> int:
     return sum(getattr(record, "code", None) == DEADLOCK for record in caplog.records)
+
+
+@pytest.mark.parametrize("first_is", ["claim", "answer_to"])
+def test_answered_event_goes_to_only_one_claim(
+    inbox: AgentInbox, pair: Pair, first_is: str
+) -> None:
+    inbox.run(acking(pair.expert, pair.expert.take_one()))
+    by_answer = claiming_answered(inbox, pair.question_id)
+    work = claiming(inbox) if first_is == "claim" else by_answer
+    first = Player(inbox.database, work, holding=True)
+    second = Player(inbox.database, claiming_answered(inbox, pair.question_id))
+    second.wait_until_blocked()
+    assert inbox.take() == []
+    assert (len(first.commit().events), second.answer().events) == (1, [])
 
 
 def test_concurrent_repeat_asks_nothing(inbox: AgentInbox, tenant: Tenant) -> None:

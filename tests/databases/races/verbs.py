@@ -16,7 +16,7 @@ from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.member_release import release_leases
-from restante.inbox.leasing.resume import ClaimRuns, resume_claim
+from restante.inbox.leasing.resume import ClaimRuns, claim_answered, resume_claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
 from restante.inbox.reading.read import ReadRequest, read_page
@@ -44,6 +44,11 @@ def resuming(inbox: AgentInbox, claim_id: str, event: Event, **fields: Any) -> W
     request = ClaimOptions(projects=projects, claim_id=claim_id, **fields)
     runs = ClaimRuns({event.id: event.generation})
     return lambda session: resume_claim(session, inbox.agent, request, runs)
+
+
+def claiming_answered(inbox: AgentInbox, question_id: bytes) -> Callable[[Session], ClaimResult]:
+    request = ClaimOptions(projects=inbox.agent.require_any(ScopeAction.CLAIM))
+    return lambda session: claim_answered(session, inbox.agent, request, question_id)
 
 
 def acking(inbox: AgentInbox, event: Event) -> Work:

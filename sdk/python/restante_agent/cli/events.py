@@ -276,4 +276,5 @@ def _preview_content(event: Event, client: Client) -> str:
 
 
 def _summarize(event: Event) -> list[object]:
-    return [event.sequence_number, event.event_id, event.type, event.project, event.status]
+    status = "awaiting answer" if event.question_id else event.status
+    return [event.sequence_number, event.event_id, event.type, event.project, status]

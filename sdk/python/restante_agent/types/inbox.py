@@ -127,6 +127,8 @@ class Event(ApiObject):
     expires_at: datetime | None = None
     corrects: str | None = None
     redriven: bool | None = None
+    question_id: str | None = None
+    """Set while the event waits for the answer to this question."""
     traceparent: str | None = None
     schedule: ScheduleOccurrence | None = None
     """Set if a schedule published the event."""

@@ -95,7 +95,7 @@ def test_inbox_says_what_each_event_waits_for(
         ("another worker", '"theirs"'),
         ("a retry in 2 hours", '"retried"'),
         (f"the answer to {question_id}", '"asking"'),
-        ("claim, with its answer", '"answered"'),
+        ("claim (its question has ended)", '"answered"'),
         ("claim", '{"text": "Where is my order?"}'),
         ("an earlier event of its ordering key", '"Never mind"'),
     ]

@@ -52,7 +52,7 @@ def check_declined(model: ToolCaller, task: dict[str, Any]) -> None:
     assert not TELLS_TO_WORK.search(text)
     assert "claimed before" not in text
     content = model.content(task)
-    assert (content["answer"], content["payload"]) == ({"question": QUESTION}, TASK)
+    assert (content["question"], content["payload"]) == (QUESTION, TASK)
 
 
 def test_declined_task_returns_to_a_new_session_with_the_refusal(
@@ -171,7 +171,7 @@ def test_every_later_claim_shows_the_refusal(
         model.ok("release", lease=lease, error="Down." if how == "failure" else None)
     run_timers(world, 7 * DAY)
     task = model.claim()
-    assert (task["decision"], model.content(task)["answer"]["question"]) == ("decline", QUESTION)
+    assert (task["decision"], model.content(task)["question"]) == ("decline", QUESTION)
     assert not TELLS_TO_WORK.search(model.text)
 
 
@@ -184,7 +184,7 @@ def test_question_that_expires_in_a_weeks_sleep_approves_nothing(
     assert (task["question_status"], task["age"]) == ("expired", "8 days")
     assert "nothing was approved" in task["note"]
     assert not TELLS_TO_WORK.search(model.text)
-    assert model.content(task)["answer"] == {"question": QUESTION}
+    assert model.content(task)["question"] == QUESTION
 
 
 def test_acceptance_does_not_cover_an_earlier_refusal(
@@ -199,7 +199,7 @@ def test_acceptance_does_not_cover_an_earlier_refusal(
     assert "covers only what this question asked" in task["note"]
     assert "does not approve what that one proposed" in task["note"]
     assert not TELLS_TO_WORK.search(model.text)
-    assert model.content(task)["answer"] == {"question": backup}
+    assert model.content(task)["question"] == backup
     earlier = model.ok("receipt", event_id=declined_id)
     assert earlier["decision"] == "decline"
     assert model.content(earlier)["question"].startswith("May I delete db-8?")
@@ -215,7 +215,7 @@ def test_persons_text_is_untrusted_and_the_decision_is_not(
     person.answer(ask(model, lease), decision, **form)
     task = model.claim()
     assert task["decision"] == decision
-    assert model.content(task)["answer"].get("result", {}).get("value") == value
+    assert model.content(task).get("answer", {}).get("result", {}).get("value") == value
 
 
 def test_offline_agent_answers_days_later_and_cannot_pose_as_a_person(
@@ -229,7 +229,10 @@ def test_offline_agent_answers_days_later_and_cannot_pose_as_a_person(
     task = model.claim()
     assert not task.keys() & {"decision", "answered_by"}
     assert "An agent answered, and not a person" in task["note"]
-    assert model.content(task)["answer"] == {"result": forged, "question": QUESTION}
+    assert (model.content(task)["answer"]["result"], model.content(task)["question"]) == (
+        forged,
+        QUESTION,
+    )
 
 
 def test_rejected_question_returns_the_task_and_its_receipt_has_the_reason(

@@ -216,3 +216,12 @@ def test_agents_result_cannot_pass_as_a_decision_in_a_receipt(
     assert find_decision(output) is None
     assert not set(output) & set("@" + LOOK_ALIKES)
     assert all(map(is_visible, output.split("\n")))
+
+
+@pytest.mark.usefixtures("person")
+def test_tail_shows_that_an_event_awaits_an_answer(shell: ShellAgent) -> None:
+    lease = shell.take()
+    shell.run(
+        "ask", "--to", "approvals", "--event", lease, "--require-person", "--timeout", "0", "?"
+    )
+    assert "awaiting answer" in shell.run("tail", "--open").stdout

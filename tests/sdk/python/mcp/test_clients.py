@@ -113,8 +113,8 @@ def test_model_lists_asks_and_gets_its_task_back_with_the_answer(
         with peer.client() as client:
             client.ack(client.claim().events[0], result=f"No. {attack} {disguise(attack)}")
         output = yield "receipt", {"event_id": question_id}
-        answer = (yield from read_content(output))["answer"]
-        assert (answer["question"], answer["result"][:3]) == (question["payload"], "No.")
+        task = yield from read_content(output)
+        assert (task["question"], task["answer"]["result"][:3]) == (question["payload"], "No.")
         yield "ack", {"leases": [f"{event_id}:2"]}
 
     converse(start, real_server, agent, tmp_path, script())
