@@ -61,7 +61,7 @@ def test_connected_claude_code_completes_the_waiting_event(tmp_path: Path) -> No
 
     def script() -> Script:
         claimed = yield "claim", {}
-        event_ids.append(read_field(claimed, "event_id"))
+        event_ids.append(read_field(claimed, "lease").partition(":")[0])
         yield "ack", {"lease": read_field(claimed, "lease"), "result": REPLY}
 
     with serve_demo(tmp_path) as checkout, ExitStack() as stack, scripted_model(script()) as model:

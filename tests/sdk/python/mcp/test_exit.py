@@ -196,4 +196,4 @@ def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
         result = second.call("claim")
     (lease,) = result["leases"]
     assert (get_event_id(lease), lease.get("attempt")) == (event_id, None)
-    assert second.call("claim")["leases"] == [], "its own lease is not released"
+    assert "leases" not in second.call("claim"), "its own lease is not released"
