@@ -26,12 +26,14 @@ from restante.inbox.state import reports
 from restante.lifecycle import Status
 from restante.permissions.principal import Principal
 from restante.questions.answering import Decision
+from restante.questions.payload import decode_string, parse_question
 
 Event = dict[str, Any]
 """A claimed event as the API returns it. Its payload, progress and answer are `orjson.Fragment`s."""
 Fields = dict[str, Any]
 
 MAX_EARLIER_QUESTIONS = 50
+MAX_REFUSED_TEXTS = 5
 _SELF_EXPLAINING = (Decision.ACCEPT, Decision.DECLINE)
 """The decisions whose result only repeats the decision and the question's proposal."""
 
@@ -51,6 +53,12 @@ def read_decision(answer: Mapping[str, Any]) -> str | None:
     if not (answer.get("answered_by") and answer.get("result")):
         return None  # An agent can write any result.
     return Decision(_parse_object(answer["result"], raw=("value",))["decision"])
+
+
+def read_outcome(answer: Mapping[str, Any]) -> str:
+    """Return a person's decision, or else a question's status. Without a result, it has no answer."""
+    is_empty = answer["status"] == Status.COMPLETED and answer["result"] is None
+    return DELETED if is_empty else read_decision(answer) or answer["status"]
 
 
 def summarize_error(error: Mapping[str, Any] | None) -> Fields | None:
@@ -79,7 +87,6 @@ def _describe(
     session: Session, agent: Principal, event: Event, background: Background
 ) -> Description:
     lease, producer = format_lease(event), event["producer"]
-    facts: Fields = {}
     written = {"type": event["type"], "from": producer["name"]}
     written |= {name: event.get(name) for name in ("title", "correlation_id", "causation_id")}
     written |= {"ordering_key": event["ordering_key"]}
@@ -88,9 +95,9 @@ def _describe(
     if (event["type"], producer["kind"]) == (reports.EVENT_TYPE, "server"):
         facts, request, payload = _describe_report(session, agent, payload)
         written |= {"from": None, "causation_id": None, **request}
-    if event.get("answer"):
-        facts, answer = _describe_answer(event["answer"], background)
-        written |= answer  # It comes before the payload, which may be cut.
+    else:
+        facts, answers = _describe_questions(session, agent, event, background)
+        written |= answers  # They come before the payload, which may be cut.
     # What can change during a lease comes last, so that the part that was read stays the same.
     written |= {"last_error": summarize_error(background.last_error), "payload": payload}
     written |= {"progress": event["progress"]}
@@ -114,25 +121,41 @@ def _describe(
     return Description(drop_empty(fields), is_request, background.age)
 
 
-def _describe_answer(stored: orjson.Fragment, background: Background) -> tuple[Fields, Fields]:
+def _describe_questions(
+    session: Session, agent: Principal, event: Event, background: Background
+) -> tuple[Fields, Fields]:
+    """Return the trusted and the untrusted fields about an event's questions and their outcomes."""
+    inherited = background.inherited_outcomes
+    earlier = {id_: text for id_, text in inherited.items() if text == Decision.DECLINE}
+    earlier |= background.outcomes
+    facts: Fields = {"note": notes.DECLINED_ORIGINAL if earlier else None}
+    written: Fields = {}
+    if event.get("answer"):
+        answer = _parse_object(event["answer"], raw=("result", "question"))
+        earlier.pop(parse_id(Prefix.EVENT, answer["event_id"]), None)
+        facts, written = _describe_answer(answer, list(earlier.values()))
+    refused = [id_ for id_, outcome in earlier.items() if notes.is_refusal(outcome)]
+    listed = sorted(earlier, key=lambda id_: id_ in refused)[-MAX_EARLIER_QUESTIONS:]
+    facts["earlier_questions"] = {
+        encode_id(Prefix.EVENT, id_): outcome for id_, outcome in earlier.items() if id_ in listed
+    }
+    texts = {
+        encode_id(Prefix.EVENT, id_): decode_string(text) or parse_question(text).summary
+        for id_ in refused[-MAX_REFUSED_TEXTS:]
+        if (text := find_question_text(session, agent, id_))
+    }
+    return facts, written | {"refused": texts or None}
+
+
+def _describe_answer(answer: Fields, earlier: Sequence[str]) -> tuple[Fields, Fields]:
     """Return the trusted and the untrusted fields of the answer to an event's latest question."""
-    answer = _parse_object(stored, raw=("result", "question"))
     decision = read_decision(answer)
-    is_erased = answer["question"] is None and answer["status"] == Status.COMPLETED
-    outcome = DELETED if is_erased else decision or answer["status"]
-    earlier = {encode_id(Prefix.EVENT, id_): text for id_, text in background.outcomes.items()}
-    earlier.pop(answer["event_id"], None)
-    listed = sorted(earlier, key=lambda id_: notes.is_refusal(earlier[id_]))
-    kept = set(listed[-MAX_EARLIER_QUESTIONS:])
     facts = {
         "question_event_id": answer["event_id"],
         "question_status": answer["status"],
         "decision": decision,
         "answered_by": answer["answered_by"],
-        "earlier_questions": {id_: text for id_, text in earlier.items() if id_ in kept},
-        "note": notes.explain_answer(
-            outcome, list(earlier.values()), is_redriven=answer["redriven"]
-        ),
+        "note": notes.explain_answer(read_outcome(answer), earlier, is_redriven=answer["redriven"]),
     }
     result = None if decision in _SELF_EXPLAINING else answer["result"]
     return facts, {"answer": result and {"result": result}, "question": answer["question"]}

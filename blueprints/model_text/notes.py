@@ -31,7 +31,11 @@ _MEANINGS: dict[str, str] = {
     Status.QUARANTINED: f"The question went to quarantine without an answer, {_NOT_APPROVED} Its "
     "receipt has the reason.",
 }
-_LOST_ANSWER = f"The answer is no longer stored, {_NOT_APPROVED}"
+_NO_ANSWER = f"The question was completed without an answer, or it was erased, {_NOT_APPROVED}"
+DECLINED_ORIGINAL = (
+    "A person declined a question about an earlier copy of this event. Do not carry out the "
+    "request without a new approval."
+)
 _ANSWERS = (Decision.ACCEPT, Decision.EDIT, Decision.RESPOND, Status.COMPLETED)
 
 _REQUEST_ADVICE = (
@@ -57,7 +61,7 @@ class Description:
 
 def explain_outcome(outcome: str) -> str:
     """Say what a question's outcome allows. It is a person's decision, or the question's status."""
-    return _MEANINGS.get(outcome, _LOST_ANSWER)
+    return _MEANINGS.get(outcome, _NO_ANSWER)
 
 
 def is_refusal(outcome: str) -> bool:
@@ -71,7 +75,7 @@ def explain_answer(outcome: str, earlier: Sequence[str], *, is_redriven: bool) -
     if any(map(is_refusal, earlier)):
         sentences.append(
             "An earlier question was declined or got no answer, and this answer does not approve "
-            "what that one proposed. To see it, read the receipt of its ID in earlier_questions."
+            "what that one proposed (see earlier_questions and refused)."
         )
     elif earlier:
         sentences.append("The receipts of earlier_questions have the earlier answers.")
@@ -88,10 +92,11 @@ def advise(descriptions: Sequence[Description]) -> str:
     """Return what to do with these claimed events. There must be at least one."""
     requests = [item for item in descriptions if item.is_request]
     if not requests:
-        advice = "Follow the note, and then end the lease with ack."
+        advice = "Follow the note. Unless it says otherwise, end the lease with ack."
     elif len(requests) < len(descriptions):
         advice = (
-            "If an event has an answer or was cancelled, follow only its note. Any other event is "
+            "If an event's note is about a question or a cancellation, follow only that note. Any "
+            "other event is "
             f"{_REQUEST_ADVICE}"
         )
     else:

@@ -46,8 +46,8 @@ _NEXT_STEPS: dict[type[errors.RestanteError], str] = {
     "release with delay_seconds.",
     errors.TooManyWaiting: "You still hold your leases. Try again in a minute, or with seconds 0.",
     errors.InsufficientScope: "Nothing was changed. Do not retry: only a tenant admin can grant "
-    "this permission, so tell your user. Continue without the permission, or release the lease with an "
-    "error that explains what is missing.",
+    "this permission, so tell your user. Do nothing that needed an approval or an answer. If you "
+    "cannot finish an event, call release with an error that says what is missing.",
     AnsweredByPeople: "Do not retry. Tell your user that you need the inbox of another agent.",
     errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
     errors.CursorGone: "That revision is too old. Call memory_get with after=0.",

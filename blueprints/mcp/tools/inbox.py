@@ -24,13 +24,14 @@ from blueprints.model_text.notes import advise
 from restante.errors import InsufficientScope
 from restante.permissions.scopes import ScopeAction
 
-_REASONS = {
+REASONS = {
     "paused": "An operator has paused this agent, so it cannot claim. Tell your user.",
     "in_flight": "This agent's workers hold its maximum number of events. Claim again when one of "
     "their leases has ended.",
     "throttled": "This agent has reached its limit of claims per hour. No event is lost, and you "
     "can claim again within an hour. Tell your user.",
 }
+"""What to tell a model for each `reason` of a claim."""
 
 
 def load_counts(context: ToolContext) -> dict[str, Any]:
@@ -109,7 +110,7 @@ def _record_leases(context: ToolContext, claimed: dict[str, Any]) -> list[Event]
 
 def _explain_no_events(context: ToolContext, response: ApiResponse[Any]) -> str:
     if reason := response.content.get("reason"):
-        return _REASONS[reason]
+        return REASONS[reason]
     if response.is_held_back:
         return (
             "An event that has lost a lease before must run apart from one that you hold. End "

@@ -13,11 +13,13 @@ from sqlalchemy.orm import Session
 from blueprints.agents.blueprint import resolve_projects
 from blueprints.mcp.tools.arguments import PageToken
 from blueprints.mcp.tools.context import ToolContext
+from blueprints.mcp.tools.inbox import REASONS
 from blueprints.mcp.tools.results import PAGE_SIZE, RESULT_BYTES, Result, describe_next_page
 from blueprints.model_text.fields import format_span
 from blueprints.model_text.untrusted import Untrusted, encode, encode_start
 from restante.ids import Prefix, encode_id
 from restante.inbox.reading.event_counts import load_stats
+from restante.inbox.reading.summary import refresh_summary
 from restante.inbox.reading.unfinished import UnfinishedEvent, list_unfinished
 from restante.lifecycle import ClaimEnd, State, awaits_answer, effective_state
 from restante.models.types import not_null
@@ -51,13 +53,26 @@ def _list_page(
         session, list_key, events, len(lines), lambda event: [event.rank, event.sequence_number]
     )
     total = stats["pending"] + stats["claimed"]
+    if obstacle := _find_obstacle(session, agent):
+        stats["claimable"] = 0
+    step = obstacle if total and obstacle else _choose_step(stats["claimable"], total)
     return {
         "total": f"more than {total:,}" if stats.get("capped") else total,
         **{name: stats[name] for name in ("claimable", "scheduled", "quarantined")},
         "columns": lines and COLUMNS,
         "untrusted_content": lines and Untrusted("\n".join(lines)),
-        **describe_next_page(page.next_token, _choose_step(stats["claimable"], total)),
+        **describe_next_page(page.next_token, step),
     }
+
+
+def _find_obstacle(session: Session, agent: Principal) -> str | None:
+    """Return why the agent cannot claim any event, or None."""
+    if not (projects := agent.allowed_projects(ScopeAction.CLAIM)):
+        return "This connection may list events, but not claim them."
+    summary = refresh_summary(session, agent, projects)
+    if summary.paused:
+        return REASONS["paused"]
+    return REASONS["throttled"] if summary.throttled_until else None
 
 
 def _choose_step(claimable: int, total: int) -> str:

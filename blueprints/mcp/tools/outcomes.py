@@ -40,7 +40,7 @@ from blueprints.mcp.tools.publishing import (
 from blueprints.mcp.tools.results import Result, build_source
 from blueprints.mcp.tools.settling import end_lease
 from blueprints.mcp.tools.waiting_tasks import explain_task, load_task
-from blueprints.model_text.events import read_decision, summarize_error
+from blueprints.model_text.events import read_decision, read_outcome, summarize_error
 from blueprints.model_text.fields import drop_none
 from blueprints.model_text.notes import explain_outcome
 from blueprints.model_text.untrusted import Untrusted
@@ -343,7 +343,7 @@ def _choose_step(
     if _is_loop(found):
         step = _LOOP_STEP
     elif decision or has_task:
-        step = explain_outcome(decision or status)
+        step = explain_outcome(read_outcome(found))
     elif status == "completed":
         step = _ANSWERED if found["result"] else "The recipient has completed it without a result."
     else:

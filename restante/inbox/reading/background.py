@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.events import failures, lookup
 from restante.inbox.events.lookup import StoredRow
-from restante.inbox.reading.questions import load_outcomes
+from restante.inbox.reading.questions import load_inherited_outcomes, load_outcomes
 from restante.models.inbox import BlockedEvent
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
@@ -32,6 +32,7 @@ class Background:
         last_error: The last failure, as the API shows it.
         later_events: How many events wait behind it on its ordering key, up to `MAX_LATER_EVENTS`.
         outcomes: How its questions have ended. See `questions.load_outcomes`.
+        inherited_outcomes: The same for the events that it is a copy of.
     """
 
     age: timedelta = timedelta(0)
@@ -39,6 +40,7 @@ class Background:
     last_error: dict[str, Any] | None = None
     later_events: int = 0
     outcomes: Mapping[bytes, str] = field(default_factory=dict)
+    inherited_outcomes: Mapping[bytes, str] = field(default_factory=dict)
 
 
 def load_backgrounds(session: Session, event_ids: Sequence[bytes]) -> list[Background]:
@@ -52,6 +54,7 @@ def load_backgrounds(session: Session, event_ids: Sequence[bytes]) -> list[Backg
             last_error=failed[event_id].error if event_id in failed else None,
             later_events=_count_later_events(session, event.row) if event.row.key_hash else 0,
             outcomes=load_outcomes(session, event_id) if event.row.question_id else {},
+            inherited_outcomes=load_inherited_outcomes(session, event.row),
         )
         for event_id, event in found.items()
     }

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import orjson
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id
 from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import load_answers
 from restante.inbox.events.lookup import RowWithPayload, StoredRow
+from restante.inbox.state import reports
 from restante.lifecycle import STATUS_BY_STATE
+from restante.models.inbox import EventCopy
 from restante.permissions.principal import Principal
 
 DELETED = "deleted"
 """The outcome of a question that retention has removed."""
+MAX_ORIGINALS = 20
 
 
 def find_asker(session: Session, agent: Principal, question_id: bytes) -> StoredRow | None:
@@ -49,6 +53,20 @@ def load_outcomes(session: Session, event_id: bytes) -> dict[bytes, str]:
     found = lookup.load_events(session, ids, StoredRow)
     outcomes |= {id_: STATUS_BY_STATE[question.state] for id_, question in found.items()}
     return outcomes | {id_: answer.decision for id_, answer in load_answers(session, ids).items()}
+
+
+def load_inherited_outcomes(session: Session, event: StoredRow) -> dict[bytes, str]:
+    """Return `load_outcomes` of the events that this one is an amended, resent or rerouted copy of."""
+    if orjson.loads(event.envelope)["type"] == reports.EVENT_TYPE:
+        return {}  # Its original is another agent's task.
+    outcomes: dict[bytes, str] = {}
+    copy_id = event.event_id
+    for _ in range(MAX_ORIGINALS):
+        original_id = session.scalar(select(EventCopy.original_id).filter_by(event_id=copy_id))
+        if original_id is None:
+            break
+        outcomes, copy_id = load_outcomes(session, original_id) | outcomes, original_id
+    return outcomes
 
 
 def _find_own(

@@ -291,7 +291,7 @@ def receipt(
             f" inbox, run `{format_command('tail', '--open')}`."
         )
         raise
-    person, is_completed = found.answered_by, found.status == "completed"
+    person = found.answered_by
     fields: dict[str, object] = {
         "event": found.event_id,
         "recipient": found.recipient_id,
@@ -299,7 +299,7 @@ def receipt(
         "waiting for": found.waiting_for,
         "reason": found.expiry_reason,
         "attempts": found.attempts,
-        "answered by": person.email if person else "an agent" if is_completed else None,
+        "answered by": person.email if person else None if found.result is None else "an agent",
         # Only the server writes the result that has a person's answer.
         "decision": found.result["decision"] if person and found.result else None,
     }

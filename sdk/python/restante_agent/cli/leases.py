@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import functools
+import json
 import socket
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 import click
 
+from restante_agent import _json
+from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     json_object,
@@ -198,6 +201,19 @@ def ack(connection: Connection, lease: Lease, result: Any) -> None:
     if isinstance(acked, Reject):
         raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
     connection.print_result(acked.raw, f"{event_id} {acked.status}")
+    if result is not None and _has_other_result(client, event_id, result):
+        print_text(
+            "Warning: This result was not stored, because an earlier `ack` has completed the event.",
+            stderr=True,
+        )
+
+
+def _has_other_result(client: Client, event_id: str, result: Any) -> bool:
+    """Return whether an event has a different result, as far as the client may read it."""
+    try:
+        return bool(client.events.get(event_id).result != json.loads(_json.dumps(result)))
+    except RestanteError:
+        return False
 
 
 @click.command(epilog=LEASE_HELP)

@@ -231,3 +231,14 @@ def test_claim_that_is_held_back_says_so(
 def test_error_names_no_remedy_of_the_http_api(model: ToolCaller) -> None:
     error = model.fails("memory_get", after=10**6)
     assert ("state_url" in error, "Call memory_get" in error) == (False, True)
+
+
+def test_inbox_says_why_the_agent_cannot_claim(
+    world: World, model: ToolCaller, alice: Caller, ci: Caller, admin: Caller
+) -> None:
+    ci.publish(alice)
+    reader = ToolCaller(world.narrowed(alice, verbs("main", "read")))
+    assert "but not claim them" in reader.ok("inbox")["next"]
+    admin.call_json("POST", f"admin/agents/{alice.id}/pause")
+    page = model.ok("inbox")
+    assert ("paused" in page["next"], "claimable" in page) == (True, False)

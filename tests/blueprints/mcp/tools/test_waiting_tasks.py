@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import change
-from tests.blueprints.support.asks import run_timers
+from tests.blueprints.support.asks import redrive, run_timers
 from tests.blueprints.support.mcp_model import HOSTILE, ToolCaller, get_event_id
 from tests.blueprints.support.people import EMAIL, Person
+from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World
 
@@ -200,6 +201,7 @@ def test_acceptance_does_not_cover_an_earlier_refusal(
     assert "does not approve what that one proposed" in task["note"]
     assert not TELLS_TO_WORK.search(model.text)
     assert model.content(task)["question"] == backup
+    assert model.content(task)["refused"][declined_id].startswith("May I delete db-8?")
     earlier = model.ok("receipt", event_id=declined_id)
     assert earlier["decision"] == "decline"
     assert model.content(earlier)["question"].startswith("May I delete db-8?")
@@ -293,7 +295,7 @@ def test_agents_limits_apply_to_the_new_lease(
     person.answer(question_id := ask(model, lease), "accept")
     admin = world.service("acme", "limits", ["tenant:agents:write"])
     if limit == {"paused": True}:
-        admin.call_json("POST", f"admin/agents/{alice.id}/pause", reason="A test.")
+        admin.call_json("POST", f"admin/agents/{alice.id}/pause")
     else:
         assert change(admin, alice, **limit).status_code == 200
     alice.publish(alice, priority=1)
@@ -347,3 +349,56 @@ def test_report_of_a_question_without_a_lease_shows_the_refusal(
     assert (report["decision"], report["answered_by"]["email"]) == ("decline", EMAIL)
     assert not TELLS_TO_WORK.search(model.text)
     assert model.content(report)["request"]["question"] == "Deploy?"
+
+
+@pytest.mark.parametrize("decision", ["decline", "accept"])
+def test_refusal_follows_an_assignment_to_the_next_agent(
+    alice: Caller, bob: Caller, ci: Caller, person: Person, decision: str
+) -> None:
+    created = ci.post("assignments", {"candidates": [alice.id, bob.id], "payload": TASK}).json
+    first, second = map(ToolCaller, sorted((alice, bob), key=lambda a: a.id != created["agent_id"]))
+    person.answer(question_id := ask(first, first.claim()["lease"]), decision)
+    first.ok("reject", lease=first.claim()["lease"], reason="I will not.")
+    task = second.claim()
+    if decision == "decline":
+        assert task["earlier_questions"] == {question_id: "decline"}
+        assert not TELLS_TO_WORK.search(second.text)
+        assert "May I" not in second.text  # The question was another agent's.
+    else:
+        assert not task.keys() & {"earlier_questions", "note"}
+
+
+def test_refusal_follows_an_amended_task(
+    world: World, model: ToolCaller, person: Person, lease: str
+) -> None:
+    person.answer(question_id := ask(model, lease), "decline")
+    task, admin = model.claim(), world.service("acme", "triage", ALL_TENANT)
+    for _ in range(2):
+        model.ok("reject", lease=task["lease"], reason="Declined.")
+        redrive(world, admin, get_event_id(task), amend={"payload": TASK}, force=True)
+        task = model.claim()
+        assert "without a new approval" in task["note"]
+        assert not TELLS_TO_WORK.search(model.text)
+        assert model.content(task)["refused"][question_id].startswith("May I delete db-8?")
+
+
+def test_report_does_not_show_the_recipients_questions(
+    model: ToolCaller, bob: Caller, person: Person
+) -> None:
+    model.ok("ask", to="bob", payload=TASK, seconds=0)
+    peer = ToolCaller(bob)
+    person.answer(question_id := ask(peer, peer.claim()["lease"]), "decline")
+    peer.ok("ack", lease=peer.claim()["lease"], result="No.")
+    model.claim()
+    assert question_id not in model.text
+
+
+def test_erased_refusal_approves_nothing(
+    world: World, model: ToolCaller, person: Person, lease: str
+) -> None:
+    person.answer(question_id := ask(model, lease), "decline")
+    admin = world.service("acme", "eraser", ALL_TENANT)
+    admin.call_json("POST", f"admin/events/{question_id}/erase", reason="A test.")
+    for _ in ("with the lease", "without it"):
+        model.ok("receipt", event_id=question_id)
+        assert ("nothing was approved" in model.text, "An agent" in model.text) == (True, False)

@@ -212,3 +212,10 @@ def test_room_commands_accept_a_name(shell: ShellAgent, world: World) -> None:
     shell.run("room", "create", "lobby")
     assert room_id in shell.run("room", "show", "lobby", code=2).stderr
     shell.run("room", "show", room_id)
+
+
+def test_repeated_ack_warns_only_about_a_different_result(shell: ShellAgent) -> None:
+    lease = shell.take()
+    for result in ('{"n": 1.10}', '{"n":1.1}'):
+        assert shell.run("ack", lease, "--result", result).stderr == ""
+    assert "was not stored" in shell.run("ack", lease, "--result", "second").stderr
