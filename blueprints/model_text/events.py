@@ -91,18 +91,19 @@ def _describe(
     written |= {name: event.get(name) for name in ("title", "correlation_id", "causation_id")}
     written |= {"ordering_key": event["ordering_key"]}
     payload = event["payload"]
+    report: Fields = {}
     # The type is reserved. An amended report has another producer, and proves nothing.
-    if (event["type"], producer["kind"]) == (reports.EVENT_TYPE, "server"):
-        facts, request, payload = _describe_report(session, agent, payload)
+    if (event["type"], producer["kind"]) == (reports.EVENT_TYPE, "server") and payload:
+        report, request, payload = _describe_report(session, agent, payload)
         written |= {"from": None, "causation_id": None, **request}
-    else:
-        facts, answers = _describe_questions(session, agent, event, background)
-        written |= answers  # They come before the payload, which may be cut.
+    facts, answers = _describe_questions(session, agent, event, background)
+    written |= answers  # They come before the payload, which may be cut.
     # What can change during a lease comes last, so that the part that was read stays the same.
     written |= {"last_error": summarize_error(background.last_error), "payload": payload}
     written |= {"progress": event["progress"]}
-    outcome_note = facts.pop("note", None)
-    is_request = not (outcome_note or background.cancel_requested)
+    outcome_notes = [note for part in (report, facts) if (note := part.pop("note", None))]
+    is_request = not (outcome_notes or background.cancel_requested)
+    outcome_note = " Since then, this event has asked a question of its own. ".join(outcome_notes)
     fields = {
         "lease": lease,
         "age": format_span(background.age),
@@ -114,7 +115,7 @@ def _describe(
         **{name: event[name] for name in ("redriven", "fence")},
         "later_events": background.later_events,
         "cancel_requested": background.cancel_requested,
-        **facts,
+        **(report | facts),
         "note": " ".join(filter(None, [outcome_note, *_list_notes(event, background)])),
         "untrusted_content": Untrusted.of(drop_none(written), source=("lease", lease)),
     }
@@ -127,8 +128,8 @@ def _describe_questions(
     """Return the trusted and the untrusted fields about an event's questions and their outcomes."""
     inherited = background.inherited_outcomes
     earlier = {id_: text for id_, text in inherited.items() if text == Decision.DECLINE}
-    earlier |= background.outcomes
     facts: Fields = {"note": notes.DECLINED_ORIGINAL if earlier else None}
+    earlier |= background.outcomes
     written: Fields = {}
     if event.get("answer"):
         answer = _parse_object(event["answer"], raw=("result", "question"))

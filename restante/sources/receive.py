@@ -64,7 +64,7 @@ class SourceVerifier:
         if not self.keys:
             raise SourceSignatureInvalid(
                 "The source has no signing secret yet, so it refuses every delivery. Ask a "
-                "tenant admin to set the secret, then redeliver. "
+                "tenant admin to set it with `restante source set-secret`, then redeliver. "
                 "/docs/how-to/receive-webhooks.md#linear-sentry-pagerduty-and-stripe shows how."
             )
         return SignatureCheck(self.source.scheme, self.source.signature_header, self.keys, headers)

@@ -146,7 +146,8 @@ def _ask_for_task(
     """End a lease with a question, for which its event then waits."""
     event = load_event(context, handle, may_have_ended=True)
     is_repeat = context.leases[handle] is not LeaseState.HELD
-    question = build_publication(context, message, event) | {"expires_in_seconds": deadline_seconds}
+    question = build_publication(context, message, event)
+    question |= {"expires_in_seconds": deadline_seconds, "correlation_id": None}  # It is no reply.
     (released,) = end_lease(context, handle, "release", {"ask": question})["release"]
     if "question_id" not in released:
         step = f"Nothing was asked, because the task is {released['status']}. Stop working on it."

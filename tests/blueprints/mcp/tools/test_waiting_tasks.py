@@ -402,3 +402,12 @@ def test_erased_refusal_approves_nothing(
     for _ in ("with the lease", "without it"):
         model.ok("receipt", event_id=question_id)
         assert ("nothing was approved" in model.text, "An agent" in model.text) == (True, False)
+
+
+def test_report_that_asks_returns_with_its_own_answer(model: ToolCaller, person: Person) -> None:
+    asked = model.ok("ask", to="approvals", payload={"text": "Deploy?"}, seconds=0)
+    person.answer(asked["event_id"], "accept")
+    person.answer(ask(model, model.claim()["lease"]), "decline")
+    report = model.claim()
+    assert (report["decision"], model.content(report)["question"]) == ("decline", QUESTION)
+    assert "a question of its own. A person declined" in report["note"]
