@@ -74,7 +74,7 @@ def explain_answer(outcome: str, earlier: Sequence[str], *, is_redriven: bool) -
     sentences = [explain_outcome(outcome)]
     if any(map(is_refusal, earlier)):
         sentences.append(
-            "An earlier question was declined or got no answer, and this answer does not approve "
+            "An earlier question was declined or has no answer, and this answer does not approve "
             "what that one proposed (see earlier_questions and refused)."
         )
     elif earlier:

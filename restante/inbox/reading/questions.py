@@ -16,7 +16,7 @@ from restante.models.inbox import EventCopy
 from restante.permissions.principal import Principal
 
 DELETED = "deleted"
-"""The outcome of a question that retention has removed."""
+"""The outcome of a question whose answer is missing, such as after retention or an erasure."""
 MAX_ORIGINALS = 20
 
 
@@ -51,8 +51,13 @@ def load_outcomes(session: Session, event_id: bytes) -> dict[bytes, str]:
     ids = list(timeline.load_questions(session, event_id).values())
     outcomes = dict.fromkeys(ids, DELETED)
     found = lookup.load_events(session, ids, StoredRow)
-    outcomes |= {id_: STATUS_BY_STATE[question.state] for id_, question in found.items()}
-    return outcomes | {id_: answer.decision for id_, answer in load_answers(session, ids).items()}
+    answers = load_answers(session, ids)
+    for question_id, question in found.items():
+        if question_id in answers:
+            outcomes[question_id] = answers[question_id].decision
+        elif not timeline.is_erased(session, question_id):
+            outcomes[question_id] = STATUS_BY_STATE[question.state]
+    return outcomes
 
 
 def load_inherited_outcomes(session: Session, event: StoredRow) -> dict[bytes, str]:

@@ -258,7 +258,7 @@ def _to_row(event: Event, client: Client) -> list[object]:
 
 def _format_age(event: Event) -> str:
     now = datetime.now(UTC)
-    seconds = max(0, int((now - (event.created_at or now)).total_seconds()))
+    seconds = max(0, int((now - (event.available_at or now)).total_seconds()))
     unit, size = next((unit for unit in _AGE_UNITS if seconds >= unit[1]), ("s", 1))
     return f"{seconds // size} {unit}"
 

@@ -411,3 +411,16 @@ def test_report_that_asks_returns_with_its_own_answer(model: ToolCaller, person:
     report = model.claim()
     assert (report["decision"], model.content(report)["question"]) == ("decline", QUESTION)
     assert "a question of its own. A person declined" in report["note"]
+
+
+def test_erased_earlier_question_does_not_count_as_answered(
+    world: World, model: ToolCaller, person: Person, lease: str
+) -> None:
+    person.answer(declined_id := ask(model, lease), "decline")
+    person.answer(ask(model, model.claim()["lease"], payload={"text": "Back it up?"}), "accept")
+    admin = world.service("acme", "eraser", ALL_TENANT)
+    admin.call_json("POST", f"admin/events/{declined_id}/erase", reason="A test.")
+    task = model.claim()
+    assert task["earlier_questions"] == {declined_id: "deleted"}
+    assert "does not approve what that one proposed" in task["note"]
+    assert "db-8?" not in model.text
