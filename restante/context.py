@@ -24,6 +24,9 @@ PAGE_BYTES = 4 * 1024 * 1024
 PROGRESS_BYTES = 4 * 1024
 """The maximum size of the progress that a renewal reports."""
 
+MAX_STEPS = 100
+"""The maximum number of steps that an event can save."""
+
 PAGE_EXAMINED = 2_000
 """The number of events that one page scans at most, whether or not they match its filter."""
 

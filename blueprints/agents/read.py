@@ -290,7 +290,7 @@ def get_inbox_stats(
             **schemas.EVENT,
             "result": None,
             "answered_by": None,
-            "progress": {"step": 3},
+            "progress": {"pages": 3},
             "last_error": None,
             "failure_signature": None,
             "superseded_by": None,

@@ -43,7 +43,7 @@ from blueprints.api_common.raw_json import RawJson
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.api_common.schemas import Problem, Status
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
-from restante.context import PROGRESS_BYTES
+from restante.context import MAX_STEPS, PROGRESS_BYTES
 from restante.errors import (
     InboxFull,
     InsufficientScope,
@@ -61,6 +61,7 @@ from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.publication import QUESTION_TYPE
 from restante.inbox.events.runs import RunReport
+from restante.inbox.events.steps import Step
 from restante.inbox.leasing.ask import ask_and_wait, point_to_ask
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
@@ -259,24 +260,45 @@ class RejectRequest(LeaseRequest):
         return Reject(event_id, self.claim_generation, self.reason, self.dump_run())
 
 
+class FinishedStep(fields.RequestModel):
+    """A finished step of the handler. The first result of a name stays, so a repeat is safe."""
+
+    name: str = Field(
+        min_length=1, max_length=100, description="The name under which later claims return it."
+    )
+    result: Result | None = Field(description="Any JSON value, including null.")
+
+    def to_step(self) -> Step:
+        """Convert the field to the step that the engine saves."""
+        return Step(self.name, b"null" if self.result is None else self.result.text)
+
+
 class RenewRequest(LeaseRequest):
-    """A request to extend a lease, with optional progress."""
+    """A request to extend a lease, and optionally to save progress or a finished step."""
 
     lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,
         description="The new length of the lease, in seconds from now. The default is 60, unless "
-        "the server is configured otherwise.",
+        "the server is configured otherwise. With `step`, the default leaves the lease as it is.",
     )
     progress: Progress | None = Field(
         default=None,
         description=f"A JSON object of up to {PROGRESS_BYTES} bytes that replaces the previous "
         "progress.",
     )
+    step: FinishedStep | None = Field(
+        default=None,
+        description="A step to save for the event's later claims. The sender never receives it. An "
+        f"event can have {MAX_STEPS} steps, whose results together can be as large as a payload.",
+    )
 
     def to_settlement(self, event_id: bytes) -> Renew:
         """Convert the body to a renewal of the given event's lease."""
         progress = None if self.progress is None else self.progress.text
-        return Renew(event_id, self.claim_generation, self.lease_seconds, progress, self.dump_run())
+        step = None if self.step is None else self.step.to_step()
+        return Renew(
+            event_id, self.claim_generation, self.lease_seconds, progress, self.dump_run(), step
+        )
 
 
 class AckItem(AckRequest):
@@ -596,10 +618,12 @@ def reject_event(
     summary="Renew a lease",
     description="Extends the lease on a claimed event, up to 24 hours in total. The response "
     "tells you whether cancellation was requested. You can also report `progress`, which appears "
-    "in the receipt and in the event's next claim.",
+    "in the receipt and in the event's next claim, or save a finished `step`, which appears only in "
+    "later claims.",
     examples={
         "basic": _MINIMAL_EXAMPLE,
-        "with progress": {**_MINIMAL_EXAMPLE, "lease_seconds": 120, "progress": {"step": 3}},
+        "with progress": {**_MINIMAL_EXAMPLE, "lease_seconds": 120, "progress": {"pages": 3}},
+        "with a step": {**_MINIMAL_EXAMPLE, "step": {"name": "draft", "result": "Dear customer"}},
     },
     response_examples={
         "renewed": {
@@ -612,7 +636,8 @@ def reject_event(
             "deadline_passed": False,
         }
     },
-    problems=(StaleClaim,),
+    problems=(StaleClaim, PayloadTooLarge),
+    body_limit=BodyLimit.PAYLOAD,
     grouped=True,
 )
 def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiResponse[RenewResponse]:
@@ -661,4 +686,7 @@ def _serialize_outcome(
         outcome = move_pointers(outcome, f"/ack/{index}")
     elif isinstance(item, ReleaseItem):
         outcome = move_pointers(outcome, f"/release/{index - len(body.ack or ())}")
+    elif isinstance(item, RenewItem):  # Renewals are the last part of the results.
+        earlier = len(body.ack or ()) + len(body.release or ()) + len(body.reject or ())
+        outcome = move_pointers(outcome, f"/renew/{index - earlier}")
     return {"event_id": item.event_id, "problem": serialize_problem(outcome)}

@@ -171,6 +171,11 @@ class ClaimedEvent(Event):
     claim_expires_at: UtcTimestamp = Field(description="When the lease expires.")
     lease_remaining_ms: int = Field(description="The time left on the lease, in milliseconds.")
     progress: LastProgress
+    steps: dict[str, Any] | None = Field(
+        default=None,
+        description="The results of the steps that renewals have saved, by name. Present if there "
+        "are any.",
+    )
     answer: Answer | None = Field(default=None, description="Present if the event has asked.")
     ordering_gap: int | None = Field(
         default=None,

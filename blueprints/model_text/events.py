@@ -29,7 +29,7 @@ from restante.questions.answering import Decision
 from restante.questions.payload import decode_string, parse_question
 
 Event = dict[str, Any]
-"""A claimed event as the API returns it. Its payload, progress and answer are `orjson.Fragment`s."""
+"""A claimed event as the API returns it. Its payload, progress, steps and answer are `orjson.Fragment`s."""
 Fields = dict[str, Any]
 
 MAX_EARLIER_QUESTIONS = 50
@@ -40,7 +40,7 @@ _SELF_EXPLAINING = (Decision.ACCEPT, Decision.DECLINE)
 
 def parse_event(event: orjson.Fragment) -> Event:
     """Parse an event of an API response, but keep what others wrote byte for byte."""
-    return _parse_object(event, raw=("payload", "progress", "answer"))
+    return _parse_object(event, raw=("payload", "progress", "steps", "answer"))
 
 
 def format_lease(event: Event) -> str:
@@ -100,7 +100,7 @@ def _describe(
     written |= answers  # They come before the payload, which may be cut.
     # What can change during a lease comes last, so that the part that was read stays the same.
     written |= {"last_error": summarize_error(background.last_error), "payload": payload}
-    written |= {"progress": event["progress"]}
+    written |= {"finished_steps": event.get("steps"), "progress": event["progress"]}
     outcome_notes = [note for part in (report, facts) if (note := part.pop("note", None))]
     is_request = not (outcome_notes or background.cancel_requested)
     outcome_note = " Since then, this event has asked a question of its own. ".join(outcome_notes)

@@ -364,7 +364,7 @@ RECEIPT_EXAMPLE: dict[str, Any] = {
     "quarantined_at": None,
     "result": {"pull_request": 17},
     "answered_by": None,
-    "progress": {"step": 3},
+    "progress": {"pages": 3},
     "last_error": None,
 }
 READ_ACCESS = any_of(

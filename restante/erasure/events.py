@@ -187,7 +187,7 @@ def _erase_content(
         values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
         statement = update(ScheduledEvent).where(ScheduledEvent.event_id == event_id)
     else:
-        values |= {"result": None, "progress": None}
+        values |= dict.fromkeys(("result", "progress", "step_log", "step_results"))
         statement = (
             update(ArchivedEvent).where(ArchivedEvent.event_id == event_id)
             if event.table == "archived_event"

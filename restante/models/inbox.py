@@ -102,7 +102,8 @@ class InboxEvent(Model):
     waiting_since: Mapped[datetime | None]
     """The time from which the event can become overdue, if that is later than available_at.
 
-    It is the end of a delay that the handler chose, an answer, a redrive or a progress report.
+    It is the end of a delay that the handler chose, an answer, a redrive, a progress report or a
+    finished step.
     """
 
     __table_args__ = (
@@ -183,6 +184,10 @@ class EventContent(Model):
     question: Mapped[bytes | None] = mapped_column(Blob)
     """The payload of the event's latest question, and its outcome as a JSON object."""
     answer: Mapped[bytes | None] = mapped_column(Blob)
+    step_log: Mapped[bytes | None] = mapped_column(Blob)
+    """The names and times of the finished steps (see restante/inbox/events/steps.py)."""
+    step_results: Mapped[bytes | None] = mapped_column(Blob)
+    """Their results, which are deleted with the payload."""
 
 
 class ScheduledEvent(Model):
@@ -268,6 +273,8 @@ class ArchivedEvent(Model):
     """The id of the new event, if this one was published again."""
     type: Mapped[str] = mapped_column(String(320), server_default=text("''"))
     sender: Mapped[str] = mapped_column(String(320), server_default=text("''"))
+    step_log: Mapped[bytes | None] = mapped_column(Blob)
+    step_results: Mapped[bytes | None] = mapped_column(Blob)
 
     __table_args__ = (
         CheckConstraint("state BETWEEN 6 AND 8", name="state"),
@@ -279,9 +286,9 @@ class ArchivedEvent(Model):
 
 
 class KeptPayload(Model):
-    """The payload of a completed event, in a project with keep_payload_seconds.
+    """The payload and step results of a completed event, in a project with keep_payload_seconds.
 
-    Only members read it.
+    Only members read them.
     """
 
     __tablename__ = "restante_kept_payload"
@@ -290,6 +297,7 @@ class KeptPayload(Model):
     recipient_id: Mapped[bytes] = mapped_column(Id)
     payload: Mapped[bytes | None] = mapped_column(Blob)
     expires_at: Mapped[datetime]
+    step_results: Mapped[bytes | None] = mapped_column(Blob)
 
     __table_args__ = (
         # Finds rows to prune.

@@ -216,7 +216,7 @@ class BulkUpdate:
         model: The table.
         columns: The columns for which each row has a value.
         inputs: The names of each row's further values, which only `expressions` use.
-        clears: A large column to set to NULL, in such a way that its space is reused.
+        clears: Large columns to set to NULL, in such a way that their space is reused.
         expressions: The new values of other columns. They can use a row's values with `bindparam`.
     """
 
@@ -225,13 +225,13 @@ class BulkUpdate:
         model: type[Model],
         *columns: str,
         inputs: Sequence[str] = (),
-        clears: str | None = None,
+        clears: Sequence[str] = (),
         **expressions: Any,
     ) -> None:
         table = model.__table__
         self._sqlite_move = ""
-        if clears is not None:
-            expressions[clears] = None
+        if clears:
+            expressions |= dict.fromkeys(clears)
             self._sqlite_move = f", {_move_if_large(table, clears)}"
         own = {name: bindparam(name, type_=table.c[name].type) for name in columns}
         statement = update(model).with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
@@ -285,14 +285,15 @@ class BulkDelete:
         _defer(session, connection, [render(part) for part in _split(keys)])
 
 
-def _move_if_large(table: Table, column: str) -> str:
-    """Return the SQLite assignment that moves a row to the table's end if its column is large.
+def _move_if_large(table: Table, columns: Sequence[str]) -> str:
+    """Return the SQLite assignment that moves a row to the table's end if one of the columns is large.
 
     SQLite adds rows only at the end of a table, so it never uses the gap that a shortened row leaves.
     A page that its rows have left is reused. Moving a small row would leave a larger gap than it closes.
     """
     end = f"(SELECT max(rowid) + 1 FROM {table.name})"  # noqa: S608 - not user input
-    return f"rowid = CASE WHEN length(`{column}`) > {LARGE_VALUE_BYTES} THEN {end} ELSE rowid END"
+    is_large = " OR ".join(f"length(`{name}`) > {LARGE_VALUE_BYTES}" for name in columns)
+    return f"rowid = CASE WHEN {is_large} THEN {end} ELSE rowid END"
 
 
 def _match_key(columns: Sequence[str]) -> str:

@@ -1,7 +1,7 @@
 """Keep the payloads of completed events for members, in projects with `keep_payload_seconds`.
 
-The payloads are copied to their own table, which no request of an agent reads. The cleanup job
-deletes them when they expire.
+The payloads and the results of steps are copied to their own table, which no request of an agent
+reads. The cleanup job deletes them when they expire.
 """
 
 from __future__ import annotations
@@ -51,14 +51,23 @@ def load_kept_payloads(session: Session, event_ids: Sequence[bytes]) -> dict[byt
     return {row.event_id: row.payload for row in session.execute(query)}
 
 
+def load_kept_step_results(session: Session, event_id: bytes) -> bytes | None:
+    """Return a completed event's `step_results`, or None unless they are kept with its payload."""
+    query = select(KeptPayload.step_results).where(
+        KeptPayload.event_id == event_id, KeptPayload.expires_at > database_now(session)
+    )
+    return session.scalar(query)
+
+
 _KEEP = CompiledStatement(
     insert(KeptPayload).from_select(
-        ["event_id", "recipient_id", "payload", "expires_at"],
+        ["event_id", "recipient_id", "payload", "step_results", "expires_at"],
         join_content(
             select_by_pk(
                 InboxEvent.event_id,
                 InboxEvent.recipient_id,
                 EventContent.payload,
+                EventContent.step_results,
                 bindparam("until", type_=Instant),
             )
         ).where(*IS_LISTED),

@@ -48,6 +48,8 @@ class RowWithPayload(RowWithResult):
     payload: bytes | None
     question: bytes | None
     answer: bytes | None
+    step_log: bytes | None
+    step_results: bytes | None
 
 
 RowT_co = TypeVar("RowT_co", bound=StoredRow, covariant=True)

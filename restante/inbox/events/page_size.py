@@ -16,7 +16,15 @@ T = TypeVar("T")
 ITEM_OVERHEAD_BYTES = 512
 """Allowance for the ids, times and field names that a response adds to each stored item."""
 
-CONTENT_COLUMNS = ("payload", "result", "progress", "question", "answer")
+CONTENT_COLUMNS = (
+    "payload",
+    "result",
+    "progress",
+    "question",
+    "answer",
+    "step_log",
+    "step_results",
+)
 """The names of an event's large columns."""
 
 _FIRST_CHUNK = 32

@@ -390,7 +390,7 @@ def _free_unused_claim_ids(session: Session, inbox: _Inbox) -> None:
 def _fit_page(session: Session, agent_id: bytes, rows: Sequence[EventRow]) -> list[EventRow]:
     """Return the first events that fit into one response."""
     page = fit_page(rows, lambda row: row.payload_bytes)
-    # Only an event that was claimed before can have progress or an answer.
+    # Only an event that was claimed before can have progress, steps or an answer.
     if reclaimed := [row.sequence_number for row in page if row.first_claimed_at]:
         sizes = dict(_SAVED_SIZES.rows(session, {"recipient": agent_id, "numbers": reclaimed}))
         page = fit_page(page, lambda row: row.payload_bytes + (sizes.get(row.sequence_number) or 0))

@@ -12,13 +12,19 @@ from typing import NamedTuple
 from restante.inbox.events.envelope import build_event_fields, serialize_event
 from restante.inbox.events.json_text import embed_json
 from restante.inbox.events.lookup import RowWithPayload
+from restante.inbox.events.steps import format_results
 from restante.inbox.state.saved_questions import parse_answer
 from restante.lifecycle import EventRow, State
 from restante.models.inbox import EventContent
 from restante.models.types import not_null
 from restante.storage.clock import format_timestamp
 
-SAVED_COLUMNS = (EventContent.progress, EventContent.question, EventContent.answer)
+SAVED_COLUMNS = (
+    EventContent.progress,
+    EventContent.question,
+    EventContent.answer,
+    EventContent.step_results,
+)
 """The content that earlier claims have left for the next."""
 
 
@@ -32,6 +38,7 @@ class ClaimedContent(NamedTuple):
     progress: bytes | None
     question: bytes | None
     answer: bytes | None
+    step_results: bytes | None
 
 
 def serialize_claimed_event(
@@ -43,7 +50,7 @@ def serialize_claimed_event(
     lease_end: datetime,
     now: datetime,
 ) -> bytes:
-    """Return an event as JSON, with its lease, its last progress and the answer to its question.
+    """Return an event as JSON, with its lease, progress and steps, and the answer to its question.
 
     A new claim has read `row` before it wrote the lease. Values that a claim changes must therefore
     come from the arguments, and not from the row.
@@ -59,6 +66,8 @@ def serialize_claimed_event(
     }
     if row.ordering_gap:
         fields["ordering_gap"] = row.ordering_gap
+    if content.step_results:
+        fields["steps"] = embed_json(format_results(content.step_results))
     if content.answer:
         fields["answer"] = parse_answer(content.answer) | {
             "question": embed_json(content.question),

@@ -18,7 +18,7 @@ from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError
 from restante.ids import Prefix, encode_id
-from restante.inbox.events import indexes, lapses, rows, timeline
+from restante.inbox.events import indexes, lapses, rows, steps, timeline
 from restante.inbox.events.answered_by import AnsweredBy
 from restante.inbox.events.delays import delay_error
 from restante.inbox.events.failures import ABANDONED_BY, Failure, FailureOutcome
@@ -112,13 +112,18 @@ class Reject:
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """A request to extend a lease. `progress` is the text of a JSON object to save with the event."""
+    """A request to extend a lease. `progress` is the text of a JSON object to save with the event.
+
+    `step` is saved unless the event has a step of that name. With a step but without `lease_seconds`,
+    the lease's end stays as it is.
+    """
 
     event_id: bytes
     claim_generation: int
     lease_seconds: int | None = None
     progress: bytes | None = None
     run: RunReport | None = None
+    step: steps.Step | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,10 +278,15 @@ def _settle_batch(
             outcome = _refuse(session, settlement, locked, elsewhere, replay=replay)
             settled.outcomes.append(outcome)
             continue
-        if error := _find_limit_error(session, settlement):
+        step, error = _check_content(session, settlement, row)
+        if error:
             outcome = error
         elif isinstance(settlement, Renew):
-            renewals.append(_decide_renewal(session, settlement, row, now))
+            renewals.append(
+                _Renewal(
+                    row, _find_lease_end(session, settlement, row, now), settlement.progress, step
+                )
+            )
             outcome = _describe_renewal(renewals[-1], now)
             if isinstance(settlement, Abandon):
                 _abandon(session, settlement, row, now)
@@ -420,12 +430,19 @@ def _was_acked_by(row: EventRow, generation: int) -> bool:
     return was_acked and row.claim_generation == generation
 
 
-def _find_limit_error(session: Session, settlement: Settlement) -> RestanteError | None:
+def _check_content(
+    session: Session, settlement: Settlement, row: LockedEvent
+) -> tuple[steps.Step | None, RestanteError | None]:
+    """Return a settlement's step if it is new, and the error if the settlement exceeds a limit."""
     if isinstance(settlement, Ack):
-        return result_size_error(session, settlement)
+        return None, result_size_error(session, settlement)
     if isinstance(settlement, Release):
-        return delay_error(session, settlement.delay_seconds, "/delay_seconds")
-    return None
+        return None, delay_error(session, settlement.delay_seconds, "/delay_seconds")
+    if isinstance(settlement, Renew) and (step := settlement.step):
+        sizes = steps.load_sizes(session, row)
+        if step.name not in sizes:
+            return step, steps.find_limit_error(session, step, sizes)
+    return None, None
 
 
 def result_size_error(
@@ -450,30 +467,34 @@ class _Renewal(NamedTuple):
     row: LockedEvent
     lease_end: datetime
     progress: bytes | None
+    new_step: steps.Step | None
 
 
-def _decide_renewal(
+def _find_lease_end(
     session: Session, settlement: Renew, row: LockedEvent, now: datetime
-) -> _Renewal:
-    """Let the lease end `lease_seconds` from now.
+) -> datetime:
+    """Return the end of a renewed lease, which is usually `lease_seconds` from now.
 
     This can also shorten the lease. A claim lasts at most `MAX_CLAIM_SECONDS` in total.
     """
+    if settlement.step and settlement.lease_seconds is None:
+        return not_null(row.due_at)
     lease_seconds = settlement.lease_seconds or context(session).limits.lease_seconds
     latest_end = not_null(row.claimed_at) + timedelta(seconds=MAX_CLAIM_SECONDS)
-    lease_end = min(now + timedelta(seconds=lease_seconds), latest_end)
-    return _Renewal(row, lease_end, settlement.progress)
+    return min(now + timedelta(seconds=lease_seconds), latest_end)
 
 
 def _write_renewals(session: Session, renewals: Sequence[_Renewal], now: datetime) -> None:
     values = [
-        (rows.primary_key(row), (lease_end, row.waiting_since if progress is None else now))
-        for row, lease_end, progress in renewals
+        (rows.primary_key(row), (lease_end, now if progress or new_step else row.waiting_since))
+        for row, lease_end, progress, new_step in renewals
     ]
     _RENEW.defer(session, values)
-    indexes.move_entries(session, [(r.row, r.row.state, r.lease_end) for r in renewals])
+    moved = [renewal for renewal in renewals if renewal.lease_end != renewal.row.due_at]
+    indexes.move_entries(session, [(r.row, r.row.state, r.lease_end) for r in moved])
     reported = [renewal for renewal in renewals if renewal.progress is not None]
     _SAVE_PROGRESS.defer(session, [(rows.primary_key(r.row), (r.progress,)) for r in reported])
+    steps.save_steps(session, [(r.row, r.new_step) for r in renewals if r.new_step], now)
 
 
 def _describe_renewal(renewal: _Renewal, now: datetime) -> SettleResult:

@@ -267,6 +267,8 @@ def _move_to_archive(
             EventContent.payload,
             EventContent.result,
             EventContent.progress,
+            EventContent.step_log,
+            EventContent.step_results,
         )
         .join(EventContent, indexes.is_event_of(EventContent.__table__))
         .where(
@@ -292,7 +294,9 @@ def _build_archive_row(
     row: Row[*tuple[Any, ...]], now: datetime, *, expired_by_retention: bool = False
 ) -> dict[str, Any]:
     values = _NEVER_CLAIMED | row._asdict() | {"archived_at": now}
-    values |= {"reason": REASON} if expired_by_retention else {"payload": None}
+    values |= (
+        {"reason": REASON} if expired_by_retention else {"payload": None, "step_results": None}
+    )
     return {column.name: values.get(column.name) for column in ArchivedEvent.__table__.c}
 
 

@@ -421,7 +421,7 @@ def _find_waiting_since(change: Change, now: datetime) -> datetime | None:
 
 
 def _replace_payloads(session: Session, changes: Sequence[Change]) -> None:
-    """Drop the payloads of completed events, and store their results."""
+    """Drop the payloads and step results of completed events, and store their results."""
     completed = _in_state(changes, State.COMPLETED)
     _SAVE_RESULT.defer(session, [(rows.primary_key(c.row), (c.result,)) for c in completed])
 
@@ -732,7 +732,9 @@ _UPDATES: dict[type, BulkUpdate] = {
     _UnsettledColumns: BulkUpdate(InboxEvent, *_UnsettledColumns._fields, **_NO_LEASE),
     _HeadColumns: BulkUpdate(InboxEvent, *_HeadColumns._fields),
 }
-_SAVE_RESULT = BulkUpdate(EventContent, "result", clears="payload", question=None, answer=None)
+_SAVE_RESULT = BulkUpdate(
+    EventContent, "result", clears=("payload", "step_results"), question=None, answer=None
+)
 _SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts")
 _REQUEST_CANCEL = BulkUpdate(InboxEvent, cancel_requested=True)
 _CANCEL_SCHEDULED = BulkUpdate(

@@ -21,9 +21,8 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, lookup, timeline
+from restante.inbox.events import failures, kept_payloads, lookup, steps, timeline
 from restante.inbox.events.answered_by import AnsweredBy, load_answered_by
-from restante.inbox.events.kept_payloads import load_kept_payload, load_kept_payloads
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, RowWithResult, StoredRow
 from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.inbox.state import retention
@@ -61,6 +60,7 @@ class EventDetail(EventSummary):
         assigned: The event belongs to an assignment.
         conversation_id: The `correlation_id` of the conversation page that shows the event.
         timeline: The event's history, as the API represents it.
+        finished_steps: The handler's saved steps, oldest first. Any redaction rule withholds the names.
     """
 
     envelope: Mapping[str, Any]
@@ -92,6 +92,7 @@ class EventDetail(EventSummary):
     answered_by: AnsweredBy | None
     conversation_id: str
     timeline: list[dict[str, Any]]
+    finished_steps: list[steps.FinishedStep]
 
 
 def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventDetail:
@@ -108,7 +109,9 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
     copy_id, envelope = row.republished_as, orjson.loads(row.envelope)
     entries = timeline.load_timeline(session, found.event_id)
     referring = [entry for entry in entries if "reference" in entry]
-    if referring and load_redacted_paths(session, admin):
+    finished_steps = steps.parse_log(row.step_log)
+    if (referring or finished_steps) and load_redacted_paths(session, admin):
+        finished_steps = [step._replace(name=None) for step in finished_steps]
         for entry in referring:
             entry["reference"] = "[redacted]"
     outcome = select(failures.OVERALL_OUTCOME).where(EventFailure.event_id == found.event_id)
@@ -143,6 +146,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         assigned=row.is_assignment,
         answered_by=load_answered_by(session, found.event_id),
         timeline=entries,
+        finished_steps=finished_steps,
     )
 
 
@@ -154,6 +158,7 @@ class VisibleContent:
         payload: None if the payload was dropped when the event completed.
         rules: The redaction rules that apply to the reader.
         trace: The stack trace of the last error. Only `read_content` sets it.
+        step_results: A JSON object of the results of steps by name. Only `read_content` sets it.
     """
 
     payload: RedactedJson | None
@@ -161,12 +166,14 @@ class VisibleContent:
     progress: bytes | None
     rules: tuple[str, ...] = ()
     trace: str | None = None
+    step_results: bytes | None = None
 
 
 def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -> VisibleContent:
     """Return the content that the administrator may see, and audit the read if there is any.
 
-    Redaction rules describe payloads, so any rule withholds the result, progress and stack trace.
+    Redaction rules describe payloads, so any rule withholds the result, progress, steps and stack
+    trace.
 
     Raises:
         NotFound: The tenant has no such event.
@@ -177,7 +184,11 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
     trace = _load_trace(session, found)
     stored = (trace, found.row.result, found.row.progress)
     _audit_read(session, admin, found, content.payload or next(filter(None, stored), None))
-    return content if content.rules else replace(content, trace=trace)
+    return (
+        content
+        if content.rules
+        else replace(content, trace=trace, step_results=_load_step_results(session, found))
+    )
 
 
 def load_contents(
@@ -185,7 +196,7 @@ def load_contents(
 ) -> dict[bytes, VisibleContent]:
     """Return each event's content after redaction by `rules`, by id. The caller audits the read."""
     completed = [event.event_id for event in events if event.state is State.COMPLETED]
-    payloads = load_kept_payloads(session, completed) if completed else {}
+    payloads = kept_payloads.load_kept_payloads(session, completed) if completed else {}
     payloads |= {
         e.event_id: _load_payload(session, e) for e in events if e.event_id not in completed
     }
@@ -254,9 +265,16 @@ _WEB_URL = re.compile(r"https?://[\w.:-]{1,100}/[\w./%~-]{1,500}", re.ASCII)
 def _load_payload(session: Session, found: LocatedEvent[RowWithPayload]) -> bytes | None:
     """Return an event's payload, which for a completed event exists only if its project keeps it."""
     if found.state is State.COMPLETED:
-        return load_kept_payload(session, found.event_id)
+        return kept_payloads.load_kept_payload(session, found.event_id)
     # A scheduled event's row must have a payload, so erasing leaves a JSON null.
     return None if found.row.payload == b"null" else found.row.payload
+
+
+def _load_step_results(session: Session, found: LocatedEvent[RowWithPayload]) -> bytes | None:
+    """Return the results of an event's steps as a JSON object. They last as long as its payload."""
+    if found.state is State.COMPLETED and found.row.step_log:
+        return steps.format_results(kept_payloads.load_kept_step_results(session, found.event_id))
+    return steps.format_results(found.row.step_results)
 
 
 def _load_trace(session: Session, found: LocatedEvent[StoredRow]) -> str | None:

@@ -301,6 +301,8 @@ export interface ClaimedEvent extends Event {
   lease_remaining_ms: number;
   /** The latest `progress` from a lease renewal in any attempt, or null. */
   progress: JsonObject | null;
+  /** The results of the steps that renewals have saved, by name. Present if there are any. */
+  steps?: JsonObject | null;
   /** Present if the event has asked. */
   answer?: Answer | null;
   /**
@@ -464,6 +466,14 @@ export interface EventDetail extends Event {
   superseded_by: string | null;
   /** The last 50 notable changes, such as releases, expired leases and redrives. */
   timeline: TimelineEntry[];
+}
+
+/** A finished step of the handler. The first result of a name stays, so a repeat is safe. */
+export interface FinishedStep {
+  /** The name under which later claims return it. */
+  name: string;
+  /** Any JSON value, including null. */
+  result: any | null;
 }
 
 /** A page of events after the cursor, in commit order. */
@@ -814,11 +824,16 @@ export interface RenewItem {
   run?: ReportedRun | null;
   /**
    * The new length of the lease, in seconds from now. The default is 60, unless the server is configured
-   * otherwise.
+   * otherwise. With `step`, the default leaves the lease as it is.
    */
   leaseSeconds?: number | null;
   /** A JSON object of up to 4096 bytes that replaces the previous progress. */
   progress?: JsonObject | null;
+  /**
+   * A step to save for the event's later claims. The sender never receives it. An event can have 100 steps, whose
+   * results together can be as large as a payload.
+   */
+  step?: FinishedStep | null;
   /** The ID of the event whose lease to renew. */
   eventId: string;
 }
