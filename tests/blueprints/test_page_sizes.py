@@ -108,6 +108,17 @@ def test_progress_counts_towards_the_size_of_a_claim(alice: Caller) -> None:
     assert len(alice.claim(limit=1000)) == PAGE_BYTES // 24_024
 
 
+def test_steps_count_towards_the_size_of_a_claim(world: World, alice: Caller) -> None:
+    alice.post("A/events", {"events": [{"project": "main", "type": "t", "payload": {}}] * COUNT})
+    claims = claim_all(alice)
+    settle(alice, "renew", claims, step={"name": "large", "result": LARGE})
+    step = {"name": "small", "result": 1}
+    loading_at_most(world, NO_LARGE_VALUE, lambda: settle(alice, "renew", claims, step=step))
+    loading_at_most(world, ONE_PAGE, lambda: alice.get("A/inbox/claims"))
+    settle(alice, "release", claims)
+    assert len(alice.claim(limit=1000)) == PAGE_BYTES // 250_000
+
+
 def test_errors_count_towards_the_size_of_a_quarantine_page(world: World, alice: Caller) -> None:
     root = world.service("acme", "root", ["tenant:quarantine:read"])
     item = {"project": "main", "type": "t", "payload": {"text": "x" * 40_000}}

@@ -1,4 +1,4 @@
-"""An event's timeline: what happened, the time between the steps, and what it waits for now."""
+"""An event's timeline: what happened, the time between the entries, and what it waits for now."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from itertools import groupby, pairwise
 
 from blueprints.console.common.filters import consumer_label
 from restante.audit.entries import Action
+from restante.inbox.events.steps import FinishedStep
 from restante.lifecycle import Status
 from restante.models.audit import AuditEntry
 from restante.reporting.events.event_detail import EventDetail
@@ -60,13 +61,14 @@ QUARANTINE_REASONS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimelineEntry:
-    """One step in an event's timeline.
+    """One entry in an event's timeline.
 
     Attributes:
-        at: The time of the step, or None for the current state.
+        at: The time of the entry, or None for the current state.
         gap: The time since the previous entry.
         quoted: Untrusted text, such as a reason or an error message.
-        repeats: All the steps, if this entry stands for several identical ones in a row.
+        step_name: The untrusted name of a step that the handler has finished.
+        repeats: All the entries, if this one stands for several identical ones in a row.
 
     """
 
@@ -81,11 +83,12 @@ class TimelineEntry:
     reference: str | None = None
     link: str | None = None
     question_id: str | None = None
+    step_name: str | None = None
     repeats: tuple[TimelineEntry, ...] = ()
 
     @property
     def generations(self) -> str:
-        """The lease generation, or the range of generations of repeated steps."""
+        """The lease generation, or the range of generations of repeated entries."""
         first = self.generation
         last = self.repeats[-1].generation if self.repeats else first
         return f"{first}\N{EN DASH}{last}" if last != first else str(first or "")
@@ -161,7 +164,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
-    yield from _build_step_entries(event)
+    yield from _build_step_entries(event.finished_steps)
+    yield from _build_history_entries(event)
     if event.status is Status.COMPLETED and event.finished_at is not None:
         person = event.answered_by["email"] if event.answered_by else None
         title = "Answered" if person else "Completed"
@@ -173,33 +177,46 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="expired", title=f"Expired at {limit}", at=at)
 
 
-def _build_step_entries(event: EventDetail) -> Iterator[TimelineEntry]:
+def _build_step_entries(steps: Sequence[FinishedStep]) -> Iterator[TimelineEntry]:
+    """Yield an entry for each step. The first step of a claim also names that claim and its worker."""
+    generation = None
+    for number, step in enumerate(steps, start=1):
+        entry = TimelineEntry(
+            icon="check", title=f"Step {number} finished", at=step.finished_at, step_name=step.name
+        )
+        if step.generation != generation:
+            generation = step.generation
+            entry = replace(entry, generation=generation, actor=consumer_label(step.consumer))
+        yield entry
+
+
+def _build_history_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     last_message = (event.last_error or {}).get("message") or ""
-    resumed = {step["generation"] - 1 for step in event.timeline if step["kind"] == "resumed"}
-    for step in event.timeline:
-        if step["kind"] in ("lease_expired", "quarantined") and step["generation"] in resumed:
+    resumed = {entry["generation"] - 1 for entry in event.timeline if entry["kind"] == "resumed"}
+    for entry in event.timeline:
+        if entry["kind"] in ("lease_expired", "quarantined") and entry["generation"] in resumed:
             continue  # The resumption stands for it, so that a night of short wakes is one entry.
-        icon, title = _ICON_AND_TITLE.get(step["kind"], ("now", step["kind"]))
-        reason = step["reason"]
-        if step["kind"] == "quarantined" and reason in QUARANTINE_REASONS:
+        icon, title = _ICON_AND_TITLE.get(entry["kind"], ("now", entry["kind"]))
+        reason = entry["reason"]
+        if entry["kind"] == "quarantined" and reason in QUARANTINE_REASONS:
             title, reason = f"{title}: {QUARANTINE_REASONS[reason]}", None
-        if step["kind"] == "released" and reason:
+        if entry["kind"] == "released" and reason:
             icon, title, reason = "failed", f"{_ATTEMPT_FAILED}{reason}", None
-        elif step["kind"] == "released":
+        elif entry["kind"] == "released":
             icon = "back"
-        elif step["kind"] == "rejected" and reason and last_message.startswith(reason):
+        elif entry["kind"] == "rejected" and reason and last_message.startswith(reason):
             reason = None  # The page shows the last error above the timeline.
         corrected = _CORRECTED.match(reason or "")
         yield TimelineEntry(
             icon=icon,
             title=title,
-            at=datetime.fromisoformat(step["at"].removesuffix("Z")),
-            generation=(step["generation"] or None) if event.first_claimed_at else None,
-            actor=step.get("actor") or consumer_label(step["consumer"]),
-            outcome=step.get("outcome"),
-            reference=step.get("reference"),
-            quoted=None if step["kind"] == "asked" else reason,
-            link={"asked": reason, "discarded": corrected and corrected[1]}.get(step["kind"]),
+            at=datetime.fromisoformat(entry["at"].removesuffix("Z")),
+            generation=(entry["generation"] or None) if event.first_claimed_at else None,
+            actor=entry.get("actor") or consumer_label(entry["consumer"]),
+            outcome=entry.get("outcome"),
+            reference=entry.get("reference"),
+            quoted=None if entry["kind"] == "asked" else reason,
+            link={"asked": reason, "discarded": corrected and corrected[1]}.get(entry["kind"]),
         )
 
 

@@ -102,6 +102,16 @@ def test_hung_handler_is_overdue(
     assert "Overdue" in read_row(world)
 
 
+def test_long_run_that_finishes_steps_is_not_overdue(world: World, ci: Caller, bob: Caller) -> None:
+    event = start(ci, bob)
+    settle(bob, event, "renew", lease_seconds=3 * HOUR)
+    for name, is_overdue in (("a", False), ("b", False), ("b", False), ("b", True)):
+        world.pass_time(0.6 * HOUR)
+        settle(bob, event, "renew", step={"name": name, "result": 1})
+        save_history(world)
+        assert bool(list_alerts(world)) is is_overdue
+
+
 def test_long_run_with_progress_is_not_overdue_but_the_events_behind_it_are(
     world: World, ci: Caller, bob: Caller
 ) -> None:

@@ -45,6 +45,7 @@ def claim_one(agent: Caller, marker: str = MARKER) -> dict[str, Any]:
         event,
         "renew",
         progress={"at": marker},
+        step={"name": marker, "result": marker},
         run={"step": marker, "denied_tools": [marker]},
     )
     return event

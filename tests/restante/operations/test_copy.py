@@ -12,6 +12,7 @@ import pytest
 from sqlalchemy import delete, inspect, select, update
 from sqlalchemy.orm import Session
 
+from restante.inbox.events.steps import Step
 from restante.models import metadata
 from restante.models.coordination import MemoryEntry
 from restante.models.inbox import EventContent, InboxEvent
@@ -83,6 +84,21 @@ def test_events_in_every_state_are_copied_and_usable(
     assert there.publish(idempotency_key="once", ordering_key="k").event_id == key
     head = there.inbox_row().head
     assert there.publish().sequence_number == head + 1
+
+
+def test_copied_event_keeps_its_steps_and_can_save_more(
+    source_database: TestDatabase, database: TestDatabase
+) -> None:
+    inbox = make_tenant(source_database).agent()
+    inbox.publish()
+    held = inbox.take_one(lease_seconds=40_000)
+    inbox.renew(held, step=Step("größe", '"€"'.encode()))
+    move(source_database, database)
+    there = inbox.on(database)
+    there.renew(held, step=Step("größe", b"1"))
+    there.renew(held, step=Step("next", b"2"))
+    there.release(held)
+    assert there.take_one().json["steps"] == {"größe": "€", "next": 2}
 
 
 def test_every_table_is_copied_unchanged(

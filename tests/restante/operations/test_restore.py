@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import CursorGone, StaleClaim
+from restante.inbox.events.steps import Step
 from restante.lifecycle import State
 from restante.operations.restore import restore_inboxes
 from restante.quarantine.redrive import LaterSettled
@@ -54,6 +55,17 @@ def test_old_cursors_claims_and_fences_are_refused(inbox: AgentInbox, tenant: Te
     head = inbox.take_one()
     assert head.json["fence"] > again.json["fence"]
     assert inbox.state(done) is State.COMPLETED
+
+
+def test_restored_event_continues_after_its_steps(inbox: AgentInbox) -> None:
+    inbox.publish(backoff=(0.0, 0.0))
+    held = inbox.take_one()
+    inbox.renew(held, step=Step("draft", b"1"))
+    restore(inbox)
+    with pytest.raises(StaleClaim):
+        inbox.renew(held, step=Step("late", b"2"))
+    pass_time(inbox.database, 1)
+    assert inbox.take_one().json["steps"] == {"draft": 1}
 
 
 def test_pending_events_below_the_floor_are_claimable(inbox: AgentInbox) -> None:

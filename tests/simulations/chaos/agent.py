@@ -27,6 +27,7 @@ def _claimed(answer: dict[str, Any]) -> dict[str, Any]:
                 "max_attempts": event["max_attempts"],
                 "remaining_ms": event["lease_remaining_ms"],
                 "answer": event.get("answer"),
+                "steps": event.get("steps", {}),
             }
             for event in answer["events"]
         ],
@@ -139,7 +140,8 @@ class Consumer:
         """Run a handler that fails, often after its lease. Return the events to go on with."""
         if is_late := self._draw.random() < 3 * self._slow_share:
             time.sleep(MOST_HELD_SECONDS * LEASE_SECONDS)
-        self._settle("release", (event["event_id"], event["claim_generation"]), error=FAILED)
+        self._save_step(named := (event["event_id"], event["claim_generation"]))
+        self._settle("release", named, error=FAILED)
         failed = [{"event_id": event["event_id"], "error": FAILED}]
         return self._resume(others, failed=failed) if is_late else others
 
@@ -148,6 +150,8 @@ class Consumer:
         if self._draw.random() < 0.1:  # Try an earlier and an unissued generation during the lease.
             for generation in filter(None, (named[1] - 1, named[1] + 1000)):
                 self._settle("ack", (named[0], generation), tries=1)
+        while self._draw.random() < 0.25:
+            self._save_step(named)
         chance = self._draw.random()
         if chance > 0.97:
             self._settle("renew", named, lease_seconds=LEASE_SECONDS)
@@ -162,6 +166,14 @@ class Consumer:
         else:
             self._settle("ack", named)
         self._again(named)
+
+    def _save_step(self, named: tuple[str, int]) -> None:
+        """Save a step with a unique result. Its name may be taken, and its generation may be stale."""
+        event, generation = named[0], max(1, named[1] - (self._draw.random() < 0.1))
+        step = {"name": self._draw.choice("abc"), "result": f"{self._draw.getrandbits(64):x}"}
+        body = {"claim_generation": generation, "step": step}
+        asked = {"event_id": event, "generation": generation, **step}
+        self._send("step", asked, ("POST", f"{self._path}/{event}/renew", body))
 
     def _ack_batch(self, events: list[dict[str, Any]]) -> None:
         asked, body = _list_leases(events)

@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
+from math import inf
 from typing import Any, NamedTuple
 
 from tests.simulations.chaos import claims
@@ -496,6 +497,42 @@ def _is_true_answer(run: Run, claim: Call, answer: Any, question: Row | None) ->
     return answer["status"] == question.status and (acked_at or 0) < (claim.answered_at or 0)
 
 
+def steps_saved_under_fence(run: Run) -> Iterator[str]:
+    """Only the current claim saves a step, while its lease lasts."""
+    for call in run.of("step"):
+        claim = run.claims.get((call.asked["event_id"], call.asked["generation"]))
+        if call.outcome is Outcome.OK and (claim is None or call.sent_at > claim.over_at):
+            yield f"The server saved the step {call.asked}, whose claim had no active lease."
+
+
+def steps_kept(run: Run) -> Iterator[str]:
+    """A claim has every step that earlier claims saved, each with the first result of its name."""
+    saves: dict[str, list[Call]] = defaultdict(list)
+    for call in run.possible("step"):
+        saves[call.asked["event_id"]].append(call)
+    first_seen: dict[tuple[str, str], str] = {}
+    for call in run.of("claim", "resume"):
+        for event in call.told.get("events", ()):
+            event_id, generation = event["event_id"], event["generation"]
+            steps = event.get("steps", {})
+            earlier = [save for save in saves[event_id] if save.asked["generation"] < generation]
+            saved = {save.asked["name"] for save in earlier if save.outcome is Outcome.OK}
+            if lost := saved - steps.keys():
+                yield f"Claim {generation} of {event_id} lacks the saved steps {sorted(lost)}."
+            for name, result in steps.items():
+                has_changed = first_seen.setdefault((event_id, name), result) != result
+                if has_changed or result not in _list_first_results(saves[event_id], name):
+                    yield f"Claim {generation} of {event_id} has the wrong result for step {name}."
+
+
+def _list_first_results(saves: list[Call], name: str) -> list[str]:
+    """Return the results that can have been saved first: those sent before a save was confirmed."""
+    named = [save for save in saves if save.asked["name"] == name]
+    confirmed = [save.answered_at for save in named if save.outcome is Outcome.OK]
+    deadline = min(filter(None, confirmed), default=inf)
+    return [save.asked["result"] for save in named if save.sent_at < deadline]
+
+
 def within_attempts(run: Run) -> Iterator[str]:
     """No event is pending or claimed after it has used up its attempts."""
     for claim in run.claims.values():
@@ -597,6 +634,8 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "reported_once": reported_once,
     "turns_atomic": turns_atomic,
     "answers_match_questions": answers_match_questions,
+    "steps_saved_under_fence": steps_saved_under_fence,
+    "steps_kept": steps_kept,
     "within_attempts": within_attempts,
     "failed_runs_counted": failed_runs_counted,
     "webhooks_delivered": webhooks_delivered,

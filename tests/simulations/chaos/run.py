@@ -105,6 +105,12 @@ class Report:
         return Counter(event["answer"]["status"] for event in claimed if event.get("answer"))
 
     @property
+    def claims_with_steps(self) -> int:
+        """How many claimed events had saved steps."""
+        claimed = (e for c in self.calls if c.verb == "claim" for e in c.told.get("events", ()))
+        return sum(bool(event.get("steps")) for event in claimed)
+
+    @property
     def exhausted_bad_events(self) -> set[str]:
         """The IDs of the bad events that a callback sent on their last attempt."""
         bad = (call.asked for call in self.calls if call.asked.get("is_bad"))
@@ -125,6 +131,7 @@ class Report:
             *(f"Unfinished fault: {fault}" for fault in self.unfinished),
             f"Lapsed leases: {_format_counts(count_resumptions(self.calls))}",
             f"Claims with an answer: {_format_counts(self.answers)}",
+            f"Claims with saved steps: {self.claims_with_steps}",
             f"Bad callback events that used their attempts: {len(self.exhausted_bad_events)}",
             f"Events: {self.events}",
             f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
@@ -406,6 +413,8 @@ def _run_fault_phase(
         )
     if not report.answers:
         report.found.append(Violation("enough_work", "No event got the answer to a question."))
+    if not report.claims_with_steps:
+        report.found.append(Violation("enough_work", "No claim returned a saved step."))
     if not report.exhausted_bad_events:
         report.found.append(Violation("enough_work", "No bad callback event used its attempts."))
     for line in report.lines():

@@ -190,7 +190,30 @@ def test_claim_after_a_question_needs_its_true_answer() -> None:
     assert check_question(event_id="e1", status="completed") == {"answers_match_questions"}
 
 
+def check_steps(returned: dict[str, str], *, at: float = 3.3, status: int = 200) -> set[str]:
+    """Let `e2` save the step `a` twice and lose its lease, and claim it again with these steps."""
+    step = {"event_id": "e2", "generation": 1, "name": "a"}
+    again = claim(7, 2, 2, fence=3, attempts=2)
+    again.told["events"][0]["steps"] = returned
+    history: dict[str, Call | None] = {
+        "s1": call("step", at, status, step | {"result": "first"}, {}),
+        "s2": call("step", at + 0.2, status, step | {"result": "second"}, {}),
+        "c2 again": again,
+        "a2": ack(7.5, 2, 2),
+    }
+    return broken(history, {2: row(2, generation=2, attempts=2)})
+
+
+def test_claim_needs_the_first_result_of_each_saved_step() -> None:
+    assert check_steps({"a": "first"}) == set()
+    assert check_steps({}, status=0) == check_steps({"a": "second"}, status=0) == set()
+    assert check_steps({"a": "second"}) == {"steps_kept"}
+    assert check_steps({"a": "first"}, status=409) == {"steps_kept"}
+
+
 WRONG: dict[str, Callable[[], set[str]]] = {
+    "steps_kept": lambda: check_steps({}),
+    "steps_saved_under_fence": lambda: check_steps({"a": "first"}, at=5),
     "answers_match_questions": check_question,
     "nothing_lost": lambda: broken({}, {2: None}, 1),
     "entries_match_rows": lambda: broken({}, {}, wrong_entries=("An entry is missing.",)),

@@ -5,9 +5,11 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
+import orjson
 from sqlalchemy import Table, select
 from sqlalchemy.orm import Session
 
+from restante.inbox.events.steps import format_results, parse_log
 from restante.inbox.reading.receipts import get_receipt
 from restante.lifecycle import State
 from restante.models.a2a import A2AMessage, A2ATask
@@ -45,6 +47,7 @@ class Comparison:
 
     def check_all(self) -> None:
         self.check_events()
+        self.check_steps()
         self.check_runs()
         self.check_receipts()
         self.check_ordering_keys()
@@ -79,6 +82,24 @@ class Comparison:
                 {name: getattr(row, column) for name, row in self.appended.items()},
                 {name: getattr(e, attribute) for name, e in events.items() if e.sequence},
             )
+
+    def check_steps(self) -> None:
+        """Compare the names of each event's steps, and the results, which end with its payload."""
+        assert_same(
+            "the steps (names, results)",
+            {
+                name: (
+                    [step.name for step in parse_log(row.step_log)],
+                    orjson.loads(format_results(row.step_results) or b"{}"),
+                )
+                for name, row in self.appended.items()
+            },
+            {
+                name: (list(event.steps), {} if event.status == "completed" else event.steps)
+                for name, event in self.model.events.items()
+                if event.sequence
+            },
+        )
 
     def check_runs(self) -> None:
         """Check that every run that has failed, or still may, holds one of the event's attempts."""

@@ -27,6 +27,7 @@ from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.publication import Publication
+from restante.inbox.events.steps import Step
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.cursor_commit import commit_through
@@ -76,7 +77,9 @@ from tests.support.serving import SECRET_KEY
 
 REASON = "test"
 CONSUMER = "laptop"
-_EVENTS = select(InboxEvent.__table__, EventContent.payload).where(
+_EVENTS = select(
+    InboxEvent.__table__, EventContent.payload, EventContent.step_log, EventContent.step_results
+).where(
     InboxEvent.recipient_id == EventContent.recipient_id,
     InboxEvent.sequence_number == EventContent.sequence_number,
 )
@@ -240,7 +243,8 @@ class Driver:
         if answer := event.get("answer"):
             answer = self._get_name(answer["event_id"]), answer["status"], answer["redriven"]
         numbers = (event[field] for field in ("claim_generation", "attempts", "ordering_sequence"))
-        return Claimed(name, *numbers, event.get("ordering_gap", 0), answer)
+        steps = tuple(event.get("steps", {}).items())
+        return Claimed(name, *numbers, event.get("ordering_gap", 0), answer, steps)
 
     def _exchange(
         self, agent: str, settlements: Sequence[Settle], claim: ClaimOptions | None = None
@@ -253,13 +257,15 @@ class Driver:
 
     def _build_settlement(self, settlement: Settle) -> Settlement:
         lease = (self.ids[settlement.event], settlement.generation)
+        result = orjson.dumps(settlement.step_result)
+        step = None if settlement.step is None else Step(settlement.step, result)
         return {
             "ack": Ack(*lease),
             "ask": Ack(*lease, ASK_FOR_INPUT),
             "release": Release(*lease, settlement.seconds or None),
             "fail": Release(*lease, settlement.seconds, Failure("failed", REASON)),
             "reject": Reject(*lease, REASON),
-            "renew": Renew(*lease, settlement.seconds),
+            "renew": Renew(*lease, settlement.seconds or None, step=step),
         }[settlement.action]
 
     def commit(self, agent: str, cursor: int) -> int:

@@ -58,12 +58,19 @@ class Settle(Argument):
         action: `ack`, `ask` (an ack that asks an A2A caller for input), `release`, `fail` (a release
             with an error), `reject` or `renew`.
         seconds: The delay of a release, or the lease of a renewal.
+        step: The name of the step that a renewal saves. Its `seconds` can then be 0.
     """
 
     action: str
     event: str
     generation: int = 1
     seconds: int = 0
+    step: str | None = None
+
+    @property
+    def step_result(self) -> str:
+        """A result that tells most saves of the same name apart."""
+        return f"{self.generation}/{self.seconds}"
 
     @property
     def is_ack(self) -> bool:
@@ -119,6 +126,7 @@ class Claimed(NamedTuple):
     answer: (
         tuple[str, str, bool] | None
     )  # The question, its status, and whether a redrive followed.
+    steps: tuple[tuple[str, str], ...]
 
 
 def name_event(label: str, agent: str, taken: Container[str]) -> str:

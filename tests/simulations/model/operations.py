@@ -116,8 +116,10 @@ class Chooser:
         return [self.settlement(event, self.pick(*actions)) for event in events]
 
     def settlement(self, event: ModelEvent, action: str, offset: int = 0) -> Settle:
-        seconds = self.pick(*DURATIONS) if action == "renew" else self.pick(0, 0, 0, 500, 1500)
-        return Settle(action, event.name, event.generation + offset, seconds)
+        step = self.pick(None, "a", "a", "b", "c") if action == "renew" else None
+        is_plain_renewal = action == "renew" and step is None
+        seconds = self.pick(*DURATIONS) if is_plain_renewal else self.pick(0, 0, 0, 500, 1500)
+        return Settle(action, event.name, event.generation + offset, seconds, step)
 
 
 def publish(choose: Chooser) -> Call:
@@ -171,6 +173,11 @@ def stay_away(choose: Chooser) -> Call:
 def settle(choose: Chooser) -> Call:
     agent = choose.owner("claimed")
     return "settle", agent, *choose.settlements(agent)
+
+
+def renew(choose: Chooser) -> Call:
+    agent = choose.owner("claimed")
+    return "settle", agent, *choose.settlements(agent, ["renew"])
 
 
 def reject(choose: Chooser) -> Call:
@@ -362,6 +369,7 @@ FEATURES: dict[str, Weights] = {
     "keys": {set_on_quarantine: 3},
     "resuming": {sleep: 10, resume: 8, repeat_claim: 1, stay_away: 3},
     "asking": {ask_and_wait: 8, claim: 3},
+    "steps": {renew: 8},
     "turns": {take_turn: 3},
     "cursors": {commit: 1},
     "cancelling": {cancel: 3, cancel_waiting: 1, cancel_assignment: 1, cancel_task: 1},

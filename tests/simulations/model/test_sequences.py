@@ -41,6 +41,21 @@ ASKS = [
 ]
 
 SEQUENCES = {
+    "steps_outlast_a_lapse_and_a_redrive_but_not_an_amendment": [
+        ("publish", "cy", Message("e1")),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("renew", "e1@ann", step="a")),
+        *SLEEP,
+        ("settle", "ann", Settle("renew", "e1@ann", step="b")),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("renew", "e1@ann", 2, step="a")),
+        ("settle", "ann", Settle("reject", "e1@ann", 2)),
+        ("redrive", "e1@ann", "safe"),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("reject", "e1@ann", 3)),
+        ("amend", "e1@ann", "safe", "copy"),
+        ("claim", "ann", Claim()),
+    ],
     "last_attempts_after_a_lapse_run_apart": [
         ("publish", "cy", *[Message(f"e{n}", max_attempts=2) for n in range(3)]),
         ("claim", "ann", Claim(limit=3)),

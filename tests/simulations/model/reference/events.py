@@ -41,6 +41,7 @@ class ModelEvent:
         question: The question that the event waits for.
         asked: The name of the question with which each generation ended.
         answer: The name and the status of the last question that has ended.
+        steps: The first result of each saved step, by name.
     """
 
     name: str
@@ -82,6 +83,7 @@ class ModelEvent:
     asks: int = 0
     gap: int = 0
     answer: tuple[str, str] | None = None
+    steps: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(eq=False)

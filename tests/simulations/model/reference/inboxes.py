@@ -132,7 +132,10 @@ class Inboxes(Events):
         elif settlement.is_ack:
             self.end(event, "completed", settlement.action)
         elif settlement.action == "renew":
-            event.until = self.now + settlement.seconds
+            if settlement.seconds:
+                event.until = self.now + settlement.seconds
+            if settlement.step:
+                event.steps.setdefault(settlement.step, settlement.step_result)
         else:
             self.end_lease(event, settlement.action, settlement.seconds)
             return event.status
@@ -266,7 +269,15 @@ def in_claim_order(events: Sequence[ModelEvent], projects: Sequence[str]) -> lis
 
 def _describe_lease(event: ModelEvent) -> Claimed:
     answer = event.answer and (*event.answer, not event.asks)
-    return Claimed(event.name, event.generation, event.attempts, event.position, event.gap, answer)
+    return Claimed(
+        event.name,
+        event.generation,
+        event.attempts,
+        event.position,
+        event.gap,
+        answer,
+        tuple(event.steps.items()),
+    )
 
 
 def _is_at_risk(event: ModelEvent) -> bool:

@@ -101,7 +101,7 @@ class ReferenceModel(Coordination):
         if (task := self.tasks.get(family)) and task.state in OPEN_TASK:
             task.state, task.unanswered = "canceled", []
         for event in events:
-            event.erased, event.lapses = True, {}
+            event.erased, event.lapses, event.steps = True, {}, {}
             self.cancel_at_once(event)
         return self.get_status(self.events[name])
 

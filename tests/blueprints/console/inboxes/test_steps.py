@@ -1,0 +1,121 @@
+"""An event's page shows its finished steps, and their results with the payload."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from restante.context import MAX_STEPS
+from restante.models.members import Role
+from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.payloads import IBAN, open_payload, set_redacted_paths
+from tests.blueprints.support.erasure import change_project, erase
+from tests.blueprints.support.events import settle
+from tests.blueprints.support.resources import expire_by_retention
+from tests.blueprints.support.route_requests import ALL_TENANT
+from tests.support.world import Caller, World
+
+NAME = "<b>draft</b>"
+
+
+@pytest.fixture
+def event(alice: Caller, bob: Caller) -> dict[str, Any]:
+    """A claimed event with one step."""
+    bob.publish(alice, backoff={"base_seconds": 0, "max_seconds": 0})
+    (claimed,) = alice.claim(consumer="laptop-1")
+    settle(alice, claimed, "renew", step={"name": NAME, "result": {"iban": IBAN}})
+    return claimed
+
+
+def read_timeline(browser: Browser, event: dict[str, Any]) -> list[str]:
+    browser.get(f"/events/{event['event_id']}")
+    return [entry.text for entry in browser.page.all("div", **{"class": "entry"})]
+
+
+def test_timeline_has_each_step_also_after_completion_and_in_the_archive(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    settle(alice, event, "release", error={"code": "boom", "message": "It broke."})
+    (again,) = alice.claim(consumer="desktop-1")
+    for name in ("review", "send"):
+        world.pass_time(20)
+        settle(alice, again, "renew", step={"name": name, "result": None})
+    settle(alice, again, "ack")
+    browser = signed_in(world)
+    entries = read_timeline(browser, event)
+    assert entries[2] == f"Step 1 finished: {NAME} by laptop-1 claim 1"
+    assert entries[3].startswith("Attempt failed")
+    assert entries[4:] == [
+        "Step 2 finished: review by desktop-1 claim 2",
+        "Step 3 finished: send",
+        "Completed",
+    ]
+    assert "+20" in browser.page.all("div", **{"class": "time"})[5].text
+    assert "the results of steps were deleted on completion" in browser.page.text
+    expire_by_retention(world, alice)
+    assert read_timeline(browser, event) == entries
+
+
+def test_steps_do_not_push_a_failure_out_of_the_timeline(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    settle(alice, event, "release", error={"code": "boom", "message": "It broke."})
+    (again,) = alice.claim()
+    for number in range(1, MAX_STEPS):
+        settle(alice, again, "renew", step={"name": str(number), "result": 1})
+    entries = read_timeline(signed_in(world), event)
+    assert sum(entry.startswith("Step ") for entry in entries) == MAX_STEPS
+    assert entries[3].startswith("Attempt failed")
+
+
+def test_results_are_shown_with_the_payload_and_audited(
+    world: World, event: dict[str, Any]
+) -> None:
+    browser = signed_in(world)
+    assert IBAN not in browser.get(f"/events/{event['event_id']}").text
+    assert ("payload.read", "done") not in actions(world)
+    assert IBAN in open_payload(browser, event["event_id"]).page.one("section", id="payload").text
+    assert actions(world).count(("payload.read", "done")) == 1
+
+
+def test_results_are_kept_as_long_as_a_completed_payload(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    change_project(world.service("acme", "admin", ALL_TENANT), keep_payload_seconds=600)
+    settle(alice, event, "ack")
+    browser = open_payload(signed_in(world), event["event_id"])
+    assert IBAN in browser.page.text
+    url = browser.answer.request.url
+    world.pass_time(601)
+    assert IBAN not in browser.get(url).text
+    assert "the results of steps are no longer kept" in browser.page.text
+
+
+@pytest.mark.parametrize("end", ["renew", "reject"])
+def test_redaction_rule_withholds_names_and_results(
+    world: World, alice: Caller, event: dict[str, Any], end: str
+) -> None:
+    set_redacted_paths(world, "/n")
+    settle(alice, event, end)
+    for role, sees_all in ((Role.OPERATOR, False), (Role.TENANT_ADMIN, True)):
+        browser = signed_in(world, role=role, email=f"{role}@example.com")
+        assert read_timeline(browser, event)[2].startswith("Step 1 finished")
+        if end == "renew":  # The page of a quarantined event shows the payload at once.
+            open_payload(browser, event["event_id"])
+        assert [text in browser.answer.text for text in ("draft", IBAN)] == [sees_all] * 2
+
+
+def test_quarantined_event_says_that_a_redrive_keeps_its_steps(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    settle(alice, event, "reject")
+    assert (
+        "A redrive keeps the 1 finished step."
+        in signed_in(world).get(f"/events/{event['event_id']}").text
+    )
+
+
+def test_erased_event_shows_no_step(world: World, event: dict[str, Any]) -> None:
+    erase(world.service("acme", "admin", ALL_TENANT), event)
+    assert not [entry for entry in read_timeline(signed_in(world), event) if "Step" in entry]
