@@ -35,6 +35,7 @@ from bench.scenarios import (
     replicas,
     returning,
     snapshot,
+    steps,
     utilization,
     worker,
 )
@@ -63,6 +64,7 @@ SCENARIOS = {
     "callback_idle": Scenario(callbacks.run_idle, ["sqlite", "mariadb"]),
     "callback_hanging": Scenario(callbacks.run_hanging, ["sqlite", "mariadb"]),
     "callback_timeouts": Scenario(callback_timeouts.run, ["sqlite"]),
+    "steps": Scenario(steps.run, ["sqlite", "mariadb"]),
     "returning": Scenario(returning.run, ["sqlite"], ["nats"]),
     "connected": Scenario(connected.run, ["sqlite"], ["nats"], tuned=False),
     "idle": Scenario(idle.run, list(NAMES), tuned=False),

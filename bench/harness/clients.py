@@ -112,7 +112,7 @@ class HTTPClient:
 
     def claim(self, limit: int) -> Sequence[Any]:
         body = {"lease_seconds": 60, "consumer": "bench", "limit": limit}
-        return self._post_as_agent("inbox/claim", body)["events"]
+        return self.post_as_agent("inbox/claim", body)["events"]
 
     def claim_exactly(self, count: int) -> Sequence[Any]:
         """Claim events that are known to wait. Raises RuntimeError if any are missing."""
@@ -122,13 +122,13 @@ class HTTPClient:
         return claimed
 
     def ack(self, claimed: Sequence[Any]) -> None:
-        response = self._post_as_agent("inbox/settle", {"ack": _build_acks(claimed)})
+        response = self.post_as_agent("inbox/settle", {"ack": _build_acks(claimed)})
         _check_acks(response, len(claimed))
 
     def close(self) -> None:
         self._connection.close()
 
-    def _post_as_agent(self, path: str, body: dict[str, Any]) -> Any:
+    def post_as_agent(self, path: str, body: dict[str, Any]) -> Any:
         path = f"/api/v1/agents/{self._agent_id}/{path}"
         return self.post(path, body, self.agent.token)
 

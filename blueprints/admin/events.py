@@ -156,7 +156,7 @@ class ErasedEvent(ResponseModel):
     "/events/<event_id>/erase",
     access=any_permission(Permission.DATA_ERASE),
     summary="Erase an event",
-    description="Permanently deletes an event's payload, result, progress, error texts, "
+    description="Permanently deletes an event's payload, result, progress, steps, error texts, "
     "correlation ID and ordering key, with their copies in corrections, questions, delivery reports, "
     "assignments and A2A tasks. An event that is not final is cancelled, even if it is claimed. "
     "IDs, names and audit entries stay. You can safely repeat the request.",

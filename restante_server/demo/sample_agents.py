@@ -23,7 +23,7 @@ from typing import Any
 from restante_agent import Agent, Ask, Client, Delivery, NotFound, Publication, RestanteError
 from restante_agent.callbacks import Receiver
 
-CONSUMER = "sample-worker"
+CONSUMER = f"{socket.gethostname()[:64]}-sample-worker"
 RETRY_SECONDS = 5
 FIRST_SLEEP_SECONDS = 15
 SLEEP_SECONDS = 45
@@ -37,11 +37,12 @@ INVOICES: list[dict[str, Any]] = [
     *[{"amounts": ["1,250.00"], "currency": "USD"}] * 3,
     {"amounts": [], "currency": "EUR"},
 ]
-REVIEW = """## Review
+REVIEW_START = """## Review
 
 The change looks good, with **two problems**:
 
-| File | Problem |
+"""
+PROBLEMS = """| File | Problem |
 |---|---|
 | `prices.py` | An empty list causes a division by zero. |
 | `README.md` | The new option is missing. |
@@ -75,11 +76,22 @@ def check_invoice(delivery: Delivery) -> dict[str, Any]:
     return {"total": sum(amounts), "average": average, "currency": currency}
 
 
+def simulate_model(reply: str) -> str:
+    """Take a moment, and return a fixed text in place of a model's reply."""
+    time.sleep(random.uniform(0.2, 0.6))  # noqa: S311 - This is not a secret.
+    return reply
+
+
 def review_change(delivery: Delivery) -> Ask | dict[str, Any]:
-    """Ask a person to approve a review. The event comes back with the answer."""
+    """Write a review in two steps, and ask a person to approve it.
+
+    The event comes back with the answer. The steps then return their saved results.
+    """
+    problems = delivery.step("find problems", lambda: simulate_model(PROBLEMS))
+    review = delivery.step("write review", lambda: simulate_model(REVIEW_START + problems))
     answer = delivery.answer
     if answer is None:
-        return Ask("sample-questions", {"text": "Post this review?", "proposal": REVIEW})
+        return Ask("sample-questions", {"text": "Post this review?", "proposal": review})
     if answer.answered_by and answer.result["decision"] in ("accept", "edit"):
         return {"approved": True, "review": answer.result["value"]}
     return {"approved": False}

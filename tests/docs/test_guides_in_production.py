@@ -18,6 +18,7 @@ GUIDES = [
     "sdk/js/README.md",
     "docs/get-started/quickstart.md",
     "docs/how-to/write-an-agent.md",
+    "docs/how-to/run-long-tasks.md",
     "docs/how-to/ask-a-person.md",
     "docs/how-to/schedule-recurring-events.md",
     "docs/how-to/publish-with-an-outbox.md",

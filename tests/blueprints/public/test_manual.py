@@ -164,6 +164,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("poison message", "how-to/triage-failed-events"),
         ("redrive", "how-to/triage-failed-events"),
         ("visibility timeout", "how-to/write-an-agent"),
+        ("checkpoint", "how-to/run-long-tasks"),
         ("nack", "how-to/write-an-agent"),
         ("retries", "how-to/write-an-agent"),
         ("exponential backoff", "how-to/write-an-agent"),
