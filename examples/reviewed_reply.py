@@ -21,7 +21,7 @@ server = openai.OpenAI(base_url=URL, api_key="unused")
 def write(instructions, text):
     print(f"Calling the model: {instructions}", flush=True)
     messages = [{"role": "system", "content": instructions}, {"role": "user", "content": text}]
-    completion = server.chat.completions.create(model=MODEL, messages=messages, max_tokens=500)
+    completion = server.chat.completions.create(model=MODEL, messages=messages, max_tokens=300)
     return completion.choices[0].message.content
 
 

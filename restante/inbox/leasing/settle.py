@@ -284,7 +284,7 @@ def _settle_batch(
         elif isinstance(settlement, Renew):
             renewals.append(
                 _Renewal(
-                    row, _find_lease_end(session, settlement, row, now), settlement.progress, step
+                    row, _decide_lease_end(session, settlement, row, now), settlement.progress, step
                 )
             )
             outcome = _describe_renewal(renewals[-1], now)
@@ -470,7 +470,7 @@ class _Renewal(NamedTuple):
     new_step: steps.Step | None
 
 
-def _find_lease_end(
+def _decide_lease_end(
     session: Session, settlement: Renew, row: LockedEvent, now: datetime
 ) -> datetime:
     """Return the end of a renewed lease, which is usually `lease_seconds` from now.

@@ -163,7 +163,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("dead letter", "how-to/triage-failed-events"),
         ("poison message", "how-to/triage-failed-events"),
         ("redrive", "how-to/triage-failed-events"),
-        ("visibility timeout", "how-to/write-an-agent"),
+        ("visibility timeout", "how-to/run-long-tasks"),
         ("checkpoint", "how-to/run-long-tasks"),
         ("nack", "how-to/write-an-agent"),
         ("retries", "how-to/write-an-agent"),
