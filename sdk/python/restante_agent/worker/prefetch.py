@@ -20,7 +20,8 @@ HOLD_SECONDS = 0.1
 """How long a claimed event may wait for a handler before it is released."""
 FILL_FRACTION = 0.75
 """A claim fills only this part of `HOLD_SECONDS`, so that small delays release nothing."""
-RELEASE_DELAY_SECONDS = 0.001
+RELEASE_DELAY_SECONDS = 1e-6
+"""The server's shortest delay. It must end before the next claim, which can end `until_empty`."""
 
 
 class Prefetcher:

@@ -16,9 +16,10 @@ from click.testing import CliRunner
 from restante.context import Limits
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Delivery, Publication
 from restante_agent.cli.main import main
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.loop import Worker
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
-from tests.sdk.python.agents import claim_requests, make_agent, running
+from tests.sdk.python.agents import claim_requests, make_agent, noop_handler, running
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.python.fake_server import ConnectionBroken, FakeServer
@@ -151,6 +152,29 @@ def test_claim_that_is_read_after_its_lease_starts_no_handler(
     agent.run(until_empty=True)
     # The worker either resumes the lease before the handler starts, or claims the event again.
     assert is_live == [True]
+
+
+def test_until_empty_handles_an_event_that_the_worker_has_just_released_untried(
+    server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, server_clock, stopped, stop = FakeClock(0), FakeClock(0), Event(), WorkerDelivery.stop
+
+    def resume_too_late(_method: str, _path: str, body: Any) -> None:
+        server_clock.now += 0.00001  # No real server responds sooner.
+        if "resume" in (body or {}):
+            assert stopped.wait(30)
+
+    def suspend(_method: str, path: str, _reply: Reply) -> None:
+        if path.endswith("/claim"):
+            clock.now = 3600
+
+    monkeypatch.setattr(WorkerDelivery, "stop", lambda *args: (stop(*args), stopped.set()))
+    server.inbox.now = server_clock
+    server.inbox.before, server.inbox.after = resume_too_late, suspend
+    server.inbox.publish()
+    agent = make_timed_agent(server, noop_handler, tmp_path, clock, stream=False)
+    summary = agent.run(until_empty=True)
+    assert (summary.released, summary.acked) == (1, 1)
 
 
 @pytest.mark.usefixtures("handlers_count_as_fast")

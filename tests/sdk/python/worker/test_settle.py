@@ -337,7 +337,7 @@ def test_quarantine_is_logged(
 def test_none_after_seeing_the_stop_signal_is_not_an_ack() -> None:
     for reason, expected in (
         (StopReason.LEASE_LOST, None),
-        (StopReason.LEASE_EXPIRED, Release(0.001)),
+        (StopReason.LEASE_EXPIRED, Release(1e-6)),
         (StopReason.SHUTDOWN, Release()),
         (StopReason.CANCEL_REQUESTED, Release()),
     ):
