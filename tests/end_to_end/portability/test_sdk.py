@@ -128,7 +128,7 @@ def test_restarted_worker_keeps_its_name_and_a_second_cannot_take_it(tmp_path: P
     ):
         pass
     with consumer_name(tmp_path) as restarted:
-        assert restarted == first
+        assert restarted.name == first.name
 
 
 def test_file_is_replaced_once_its_reader_has_closed_it(

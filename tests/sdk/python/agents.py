@@ -10,6 +10,7 @@ from threading import Condition, Thread
 from typing import Any
 
 from restante_agent import Agent, Client, Delivery
+from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.types import Claim, ClaimedEvent, Summary
 from restante_agent.types.decoding import decode
@@ -71,7 +72,7 @@ class ManualFetcher:
             self.state,
             self.journal,
             self.settler,
-            consumer="c",
+            consumer=Consumer("c"),
             config=WorkerConfig(**config),
         )
 

@@ -95,18 +95,31 @@ def test_corrupt_journal_raises_configuration_error(tmp_path: Path) -> None:
 def test_consumer_name_is_exclusive_and_reused(tmp_path: Path) -> None:
     with consumer_name(tmp_path) as first:
         with consumer_name(tmp_path) as second:
-            assert first != second
+            assert first.name != second.name
         with consumer_name(tmp_path) as third:
-            assert third == second
+            assert third.name == second.name
     with consumer_name(tmp_path) as again:
-        assert again == first
+        assert again.name == first.name
     with consumer_name(tmp_path / "other") as elsewhere:
-        assert elsewhere != first
+        assert elsewhere.name != first.name
+
+
+@pytest.mark.parametrize(
+    ("host", "prefix"),
+    [("ann.local", "ann.local"), ("a\n\udcffb c", "a-b-c"), ("x" * 255, "x" * 100), ("", "worker")],
+)
+def test_default_consumer_name_starts_with_the_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, prefix: str
+) -> None:
+    monkeypatch.setattr("socket.gethostname", lambda: host)
+    with consumer_name(tmp_path) as saved, consumer_name(None) as random:
+        assert saved.name.rsplit("-", 2)[0] == random.name.rsplit("-", 1)[0] == prefix
+        assert saved.list_inherited() == [saved.name]
 
 
 def test_explicit_consumer_name_is_rejected_while_in_use(tmp_path: Path) -> None:
-    with consumer_name(tmp_path, "laptop-a") as name:
-        assert name == "laptop-a"
+    with consumer_name(tmp_path, "laptop-a") as consumer:
+        assert consumer.list_inherited() == [consumer.name] == ["laptop-a"]
         with (
             pytest.raises(ConfigurationError, match="laptop-a"),
             consumer_name(tmp_path, "laptop-a"),

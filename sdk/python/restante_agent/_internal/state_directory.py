@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import secrets
+import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import platformdirs
 
-from restante_agent._internal.files import FileLock, make_private_directory
+from restante_agent._internal.files import FileLock, make_private_directory, write_private
 from restante_agent._internal.logs import log
 from restante_agent._internal.owners import check_files, describe_owner
 from restante_agent.errors import ConfigurationError
@@ -69,26 +72,51 @@ def find_worker_directory(base_url: str, agent_id: str, base: Path | None) -> Pa
     return directory
 
 
+@dataclass(frozen=True, slots=True)
+class Consumer:
+    """The name under which a process holds its leases.
+
+    Attributes:
+        previous: The last name under which its slot has claimed events, if any.
+        record: The file that stores that name.
+
+    """
+
+    name: str
+    previous: str | None = None
+    record: Path | None = None
+
+    def list_inherited(self) -> list[str]:
+        """Return the names under which a killed predecessor may still hold leases."""
+        return list(dict.fromkeys([self.previous or self.name, self.name]))
+
+    def forget_previous(self) -> None:
+        """Store the current name. Call this after recovering the inherited leases, before a claim."""
+        if self.record is not None and self.previous != self.name:
+            with check_state_directory(self.record.parent):
+                write_private(self.record, self.name.encode())
+
+
 @contextmanager
-def consumer_name(directory: Path | None, requested: str | None = None) -> Iterator[str]:
+def consumer_name(directory: Path | None, requested: str | None = None) -> Iterator[Consumer]:
     """Reserve a consumer name for this process while the block runs.
 
-    The default name consists of the directory's ID and the first free slot. A restarted
-    worker therefore gets the same name and can find the leases of its predecessor. Without a
-    directory, the default name is random.
+    The default name consists of the host's name, the directory's ID and the first free slot. A
+    restarted worker therefore gets the same slot and can find the leases of its predecessor, even
+    if the host has a new name. Without a directory, a random suffix follows the host's name.
 
     Raises:
         ConfigurationError: The directory cannot be written, the name is in use, or no slot is free.
 
     """
     if directory is None:
-        yield requested or secrets.token_hex(8)
+        yield Consumer(requested or f"{_get_host_name()}-{secrets.token_hex(8)}")
         return
     with check_state_directory(directory):
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        name, lock = _reserve_name(directory, requested)
+        consumer, lock = _reserve_name(directory, requested)
     try:
-        yield name
+        yield consumer
     finally:
         lock.release()
 
@@ -119,7 +147,7 @@ def check_login_directory(base_url: str, agent_id: str | None, base: Path | None
             tempfile.TemporaryFile(dir=root).close()
 
 
-def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock]:
+def _reserve_name(directory: Path, requested: str | None) -> tuple[Consumer, FileLock]:
     """Return a consumer name and the lock that reserves it."""
     if requested is not None:
         digest = hashlib.sha256(requested.encode()).hexdigest()[:16]
@@ -128,16 +156,26 @@ def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock
             raise ConfigurationError(
                 f"Another process already uses the consumer name {requested!r}. Choose another."
             )
-        return requested, lock
+        return Consumer(requested), lock
+    is_new = not (directory / "installation").exists()
     installation = _get_installation_id(directory)
     for slot in range(MAX_CONSUMERS):
         lock = FileLock(directory / f"slot-{slot}.lock")
         if lock.try_acquire():
-            return f"{installation}-{slot}", lock
+            suffix, record = f"{installation}-{slot}", directory / f"slot-{slot}.name"
+            previous = None if is_new else suffix  # Earlier versions had no host, and no record.
+            with suppress(FileNotFoundError):
+                previous = record.read_text(encoding="utf-8", errors="replace")
+            return Consumer(f"{_get_host_name()}-{suffix}", previous, record), lock
     raise ConfigurationError(
         f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop one before starting"
         " another."
     )
+
+
+def _get_host_name() -> str:
+    """Return the host's name, cleaned and cut so that a consumer name fits into 128 characters."""
+    return re.sub(r"[^\w.-]+", "-", socket.gethostname())[:100] or "worker"
 
 
 def _get_installation_id(directory: Path) -> str:

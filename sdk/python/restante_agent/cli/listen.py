@@ -220,8 +220,8 @@ result_options = combine_options(
 @projects_option
 @click.option(
     "--consumer",
-    help="Name that identifies this worker as the holder of the leases. Default: a different name "
-    "for each process.",
+    help="Name that identifies this worker as the holder of the leases. Default: the host's name "
+    "and a different suffix for each process.",
 )
 @option_with_default(
     "--delay",

@@ -47,8 +47,8 @@ from restante_agent.mcp.stdio import ProxyOptions, serve_stdio
 )
 @click.option(
     "--consumer",
-    help="Name that identifies this process as the holder of the leases. Default: a generated name "
-    "that is reused after a restart.",
+    help="Name that identifies this process as the holder of the leases. Default: the host's name "
+    "and a suffix that is reused after a restart.",
 )
 def mcp(connection: Connection, **options: Any) -> None:
     """Give Claude Code, Codex and other MCP clients the inbox as tools.

@@ -15,6 +15,7 @@ import anyio
 
 from restante_agent._internal.clock import Stopwatch, elapsed_seconds
 from restante_agent._internal.logs import log
+from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import AsyncClient
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
 from restante_agent.mcp.watchdog import Watchdog
@@ -60,11 +61,12 @@ class LeaseKeeper:
         client: AsyncClient,
         watchdog: Watchdog,
         *,
-        consumer: str,
+        consumer: Consumer,
         lease_seconds: int,
         idle_seconds: float,
     ) -> None:
-        self._client, self._watchdog, self._consumer = client, watchdog, consumer
+        self._client, self._watchdog, self._consumer = client, watchdog, consumer.name
+        self._slot = consumer
         self._lease_seconds, self._idle_seconds = lease_seconds, idle_seconds
         self._leases: dict[str, _Lease] = {}
         self.can_claim = False  # Known after `recover`.
@@ -80,7 +82,9 @@ class LeaseKeeper:
         async with self._recovering:
             if not self._recovered:
                 with suppress(InsufficientScope, InvalidScope):  # This agent cannot hold leases.
-                    await self._client.leases.release_all(consumer=self._consumer)
+                    for name in self._slot.list_inherited():
+                        await self._client.leases.release_all(consumer=name)
+                    self._slot.forget_previous()
                     self.can_claim = True
                 self._recovered = True
 

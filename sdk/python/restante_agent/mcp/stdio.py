@@ -59,7 +59,7 @@ async def open_proxy(
             idle_seconds=options.idle_seconds,
         )
         query = [("project", project) for project in options.projects]
-        query += [("consumer", consumer), ("lease_seconds", str(options.lease_seconds))]
+        query += [("consumer", consumer.name), ("lease_seconds", str(options.lease_seconds))]
         query += [("max_held", str(options.max_held))]
         async with client:
             try:

@@ -202,7 +202,8 @@ class Agent(_BaseAgent[Client, object]):
         lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background
             and resumed after a sleep, so it has to cover only server downtime.
         projects: Claim only events of these projects.
-        consumer: The name that holds the leases. The default is unique among running workers.
+        consumer: The name that holds the leases. The default starts with the host's name, and is
+            unique among running workers.
         state_dir: Where to keep the journal of completed events. The default is the user's state
             directory, or memory if that cannot be written.
         drain_seconds: How long running handlers may continue after a stop.

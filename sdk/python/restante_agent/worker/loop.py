@@ -37,6 +37,7 @@ from restante_agent._internal.handler_context import HandlerContext, current_han
 from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import identify_process
+from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import AsyncApi
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.tracing import trace_handler
@@ -150,15 +151,16 @@ class Worker:
         runtime: Runtime,
         state: WorkerState,
         journal: Journal,
-        consumer: str,
+        consumer: Consumer,
         config: WorkerConfig,
     ) -> None:
         self._client, self._handler, self._runtime = client, handler, runtime
-        self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
+        self._state, self._journal, self._config = state, journal, config
+        self._consumer = consumer.name
         self._renewer = LeaseRenewer(
             client,
             state,
-            consumer=consumer,
+            consumer=consumer.name,
             lease_seconds=config.lease_seconds,
             give_up_seconds=config.give_up_seconds,
         )
@@ -511,7 +513,7 @@ class Fetcher:
         state: WorkerState,
         journal: Journal,
         settler: Settler,
-        consumer: str,
+        consumer: Consumer,
         config: WorkerConfig,
     ) -> None:
         self._client = client.with_options(max_retries=0)
@@ -541,7 +543,9 @@ class Fetcher:
             self._state.schedule.claim_started()
         try:
             if not self._inherited_leases_settled:
-                await self._settle_inherited_leases()
+                for name in self._consumer.list_inherited():
+                    await self._settle_inherited_leases(name)
+                self._consumer.forget_previous()
                 self._inherited_leases_settled = True
             await self.recover_attempts(self._client)
             if self._cursor_error is not None:
@@ -574,7 +578,7 @@ class Fetcher:
                 probe=probe,
                 wait_seconds=LONG_POLL_SECONDS if self._should_wait(batch) else None,
                 lease_seconds=self._config.lease_seconds,
-                consumer=self._consumer,
+                consumer=self._consumer.name,
                 claim_id=self._pending_claim_id,
                 resumable=True,
                 projects=self._get_allowed_projects() or self._config.projects,
@@ -628,18 +632,18 @@ class Fetcher:
                 and state.leases.next_deadline() > now + 2 * LONG_POLL_SECONDS
             )
 
-    async def _settle_inherited_leases(self) -> None:
+    async def _settle_inherited_leases(self, consumer: str) -> None:
         """Settle the leases of a killed process that had this consumer name.
 
         An event that is not in the journal counts as a failed attempt, so that an event that
         crashes its worker ends up in quarantine.
         """
-        for event in (await self._client.leases.list(consumer=self._consumer)).events:
+        for event in (await self._client.leases.list(consumer=consumer)).events:
             event_id, generation = event.event_id, event.claim_generation
             completed = self._journal.find(event_id)
             try:
                 if completed is None:
-                    message = f"The consumer {self._consumer} exited while it held the event."
+                    message = f"The consumer {consumer} exited while it held the event."
                     failure = AttemptFailed(
                         "consumer_lost", message, outcome=FailureOutcome.UNKNOWN
                     )
@@ -655,14 +659,14 @@ class Fetcher:
             message = "Settled a lease from an earlier run event_id=%s completed=%s"
             log.info(message, event_id, bool(completed))
         # This tells the server that the killed process will not resume its expired leases.
-        await self._client.leases.release_all(consumer=self._consumer)
+        await self._client.leases.release_all(consumer=consumer)
 
     async def recover_attempts(self, client: AsyncApi) -> None:
         """Report the failed runs that had lost their leases, and get the other attempts back."""
         state, now = self._state, self._state.clock.monotonic()
         if self._pending_claim_id and now >= self._pending_since + self._config.lease_seconds:
             state.lapsed_claims.add(self._pending_claim_id)
-        resume = partial(client.leases.resume, consumer=self._consumer)
+        resume = partial(client.leases.resume, consumer=self._consumer.name)
         for delivery, failure in list(state.late_failures.items()):
             claim_id, failed = delivery.claim_id, {delivery.event.event_id: failure}
             try:

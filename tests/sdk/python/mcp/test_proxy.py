@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 from typing import Any
-from unittest.mock import create_autospec
+from unittest.mock import AsyncMock, create_autospec
 
 import anyio
 import anyio.lowlevel
@@ -659,3 +659,16 @@ async def test_lost_response_does_not_stop_an_agent_that_cannot_claim(
         network.lose_response_to = b'"ask"'
         await harness.call("ask", to="sender", payload={}, seconds=0)
     stdio.Watchdog.return_value.ensure_running.assert_not_called()
+
+
+async def test_renamed_proxy_releases_the_leases_of_its_predecessor(
+    connect: Callable[..., Any], alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alice.publish(alice)
+    monkeypatch.setattr(lease_keeper.LeaseKeeper, "close", AsyncMock())  # As if it was killed.
+    for generation, host in enumerate(["first", "second", "third"], 1):
+        monkeypatch.setattr("socket.gethostname", lambda host=host: host)
+        async with connect() as harness:
+            await harness.claim()
+        (event,) = alice.get("A/inbox/claims").json["events"]
+        assert (event["claim_generation"], event["attempts"]) == (generation, 1)

@@ -27,6 +27,7 @@ from restante_agent import (
     Unreachable,
 )
 from restante_agent._internal.http import Request
+from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.errors import (
     BadRequest,
@@ -146,7 +147,7 @@ def process(
         runtime=ThreadRuntime(1),
         state=recorder.state,
         journal=recorder,
-        consumer="c",
+        consumer=Consumer("c"),
         config=WorkerConfig(),
     )
     run_blocking(worker.process(recorder.delivery))
