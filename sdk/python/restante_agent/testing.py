@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
@@ -16,8 +17,9 @@ from restante_agent.types.inbox import Producer
 from restante_agent.types.outcomes import Ask
 from restante_agent.types.publishing import QUESTION_TYPE, build_publication
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
+from restante_agent.worker.steps import MAX_STEPS, MemoryStepStore, check_name
 
-__all__ = ["make_delivery"]
+__all__ = ["get_saved_steps", "make_delivery"]
 
 _LEASE_SECONDS = 60
 _DECISIONS = ("accept", "edit", "respond", "decline")
@@ -30,6 +32,7 @@ def make_delivery(
     *,
     answer: Literal["accept", "decline"] | Mapping[str, Any] | Answer | None = None,
     question: object = None,
+    steps: Mapping[str, object] | None = None,
     stop_reason: StopReason | str | None = None,
     **fields: Any,
 ) -> Delivery:
@@ -45,15 +48,18 @@ def make_delivery(
             ``{"decision": "edit", "value": 5}``. For any other ending, pass fields of an `Answer`,
             such as ``{"status": "expired"}``, or ``{"result": 42}`` for an agent's result.
         question: The `Ask` that was answered, or its payload. Accepting it gives its ``proposal``.
+        steps: The results that earlier runs have saved with `Delivery.step`, by name.
         stop_reason: Why the handler should stop, such as ``"cancel_requested"``.
         **fields: Fields of the event, such as `type`, `attempts`, `progress` or `producer`.
 
     Raises:
         TypeError: A field is unknown or has the wrong type.
-        ValueError: The decision or the stop reason is unknown.
+        ValueError: The decision or the stop reason is unknown, or a step is invalid.
 
     """
     event = _build_event(payload, _check_fields(ClaimedEvent, fields, "event"))
+    if steps:
+        event["steps"] = _check_steps(steps)
     if answer is not None:
         event["answer"] = _build_answer(answer, question)
     elif question is not None:
@@ -70,6 +76,27 @@ def make_delivery(
         _check_choice("stop_reason", stop_reason, tuple(StopReason))
         delivery.stop(StopReason(stop_reason))
     return delivery
+
+
+def get_saved_steps(delivery: Delivery) -> dict[str, Any]:
+    """Return the results of a test delivery's steps by name, including those of earlier runs.
+
+    >>> handle(first := make_delivery({"order": 7}))
+    >>> handle(make_delivery({"order": 7}, steps=get_saved_steps(first), answer="accept"))
+    """
+    store = delivery.step_store if isinstance(delivery, WorkerDelivery) else None
+    saved = store.saved if isinstance(store, MemoryStepStore) else delivery.event.steps or {}
+    return copy.deepcopy(dict(saved))
+
+
+def _check_steps(steps: object) -> dict[str, Any]:
+    if not isinstance(steps, Mapping):
+        raise TypeError(f"steps is {steps!r:.80}. Pass a dict of results by name.")
+    if len(steps) > MAX_STEPS:
+        raise ValueError(f"steps has {len(steps)} names, but an event can have only {MAX_STEPS}.")
+    for name in steps:
+        check_name(name)
+    return {name: _json.to_json_value(result, f"steps.{name}") for name, result in steps.items()}
 
 
 def _build_event(payload: object, fields: Mapping[str, Any]) -> dict[str, Any]:

@@ -314,6 +314,9 @@ class FakeInbox:
             return 200, {}, {"event_id": event_id, "status": "completed"}
         if action == "renew":
             seconds = body.get("lease_seconds", 60)
+            if step := body.get("step"):
+                row.event["steps"] = {step["name"]: step["result"], **row.event.get("steps", {})}
+                seconds = body.get("lease_seconds", int(row.deadline - self.now()) + 1)
             row.deadline = self.now() + seconds
             cancel = bool(row.event.get("cancel_requested"))
             return 200, {}, {"lease_remaining_ms": seconds * 1000, "cancel_requested": cancel}

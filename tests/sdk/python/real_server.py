@@ -91,7 +91,12 @@ class SdkServer:
 
     @cached_property
     def _administrator(self) -> Account:
-        return self.service("tenant:agents:write", "tenant:grants:write", "tenant:callbacks:write")
+        return self.service(
+            "tenant:agents:write",
+            "tenant:grants:write",
+            "tenant:callbacks:write",
+            "tenant:quarantine:write",
+        )
 
     def service(self, *scopes: str) -> Account:
         created = self._enrolled.service(*scopes)

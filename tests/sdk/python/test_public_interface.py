@@ -33,7 +33,17 @@ async def handle(delivery: Delivery) -> None:
     await AsyncClient().publish("a", delivery.payload, priority=1)
     await AsyncClient().publish("a", {}, order_key="k")  # wrong
     delivery.confirm_lease()  # wrong
+    assert_type(await delivery.step("a", lambda: AsyncClient().rooms.get("room_1")), types.Room)
+    assert_type(await delivery.step("b", AsyncClient().inbox.stats), types.Stats)
     raise Ack()  # wrong
+
+def handle_blocking(delivery: Delivery) -> None:
+    assert_type(delivery.step("a", lambda: len("text")), int)
+    assert_type(delivery.step("b", input), str)
+    delivery.step("c", "text")  # wrong
+    delivery.step("d", len)  # wrong
+    Client().renew(delivery.event, step={"name": "a", "result": None})
+    Client().renew(delivery.event, step={"name": "a"})  # wrong
 
 client = Client(timeout=5, max_retries=0)
 assert_type(client.publish("a", {}, ordering_key="k"), types.PublishResult)

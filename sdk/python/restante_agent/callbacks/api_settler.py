@@ -13,6 +13,11 @@ from restante_agent.worker import actions
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
+ADD_CREDENTIALS = (
+    "which needs the credentials of the callback's agent. Set RESTANTE_URL, RESTANTE_CLIENT_ID and"
+    " RESTANTE_CLIENT_SECRET for the receiver, run `restante-agent login`, or pass client= to"
+    " Receiver."
+)
 _ATTEMPTS = 3
 _MIN_TIMEOUT_SECONDS = 1.0
 
@@ -31,7 +36,7 @@ class ApiSettler:
         """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
         name, event_id = type(action).__name__, delivery.event.event_id
         try:
-            client = await runtime.call(self._get_client)
+            client = await runtime.call(self.get_client)
             if isinstance(client, AsyncClient):
                 await runtime.wait(_send(client, delivery, action))
             else:
@@ -43,14 +48,11 @@ class ApiSettler:
             # Members can read an outage, so only the log has details such as the saved logins.
             log.warning("Settling failed event_id=%s error=%s", event_id, error)
             if not _has_lease_ended(error):
-                return Outage(
-                    f"The handler returned {name}, which needs the credentials of the callback's"
-                    " agent. Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET for the"
-                    " receiver, run `restante-agent login`, or pass client= to Receiver.",
-                )
+                return Outage(f"The handler returned {name}, {ADD_CREDENTIALS}")
         return None
 
-    def _get_client(self) -> Client | AsyncClient:
+    def get_client(self) -> Client | AsyncClient:
+        """Return the client. Raises ConfigurationError if it has no credentials."""
         if self._client is None:
             client = Client()
             client.session.require_credentials()  # Otherwise, look for a login again next time.

@@ -64,7 +64,12 @@ class Deadline:
             seconds -= min(_RESPONSE_SECONDS, seconds / 2)
             message = _STOPPED_EARLY.format(seconds=seconds, timeout=self._timeout, late=late)
             self.failure = AttemptFailed("callback_late", message, outcome=FailureOutcome.UNKNOWN)
-        delivery.on_stop(lambda _: log.warning("%s event_id=%s", message, delivery.event.event_id))
+
+        def log_timeout(reason: StopReason) -> None:
+            if reason is StopReason.TIMEOUT:
+                log.warning("%s event_id=%s", message, delivery.event.event_id)
+
+        delivery.on_stop(log_timeout)
         delivery.extend(now + seconds)
         self._timer = Timer(seconds, delivery.stop, [StopReason.TIMEOUT])
         self._timer.daemon = True

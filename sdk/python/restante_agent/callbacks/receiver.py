@@ -14,6 +14,7 @@ import anyio
 
 from restante_agent._internal import checks
 from restante_agent._internal.clock import elapsed_seconds
+from restante_agent._internal.event_loops import get_call_soon
 from restante_agent._internal.handler_context import HandlerContext, use_context
 from restante_agent._internal.logs import log
 from restante_agent._internal.tracebacks import hide_locals
@@ -35,6 +36,7 @@ from restante_agent.callbacks.responses import (
     report_timeout,
 )
 from restante_agent.callbacks.runtimes import AsyncRuntime, BlockingRuntime, Runtime
+from restante_agent.callbacks.step_saver import CallbackStepSaver
 from restante_agent.callbacks.verifier import (
     ChallengeResponse,
     Message,
@@ -49,7 +51,7 @@ from restante_agent.types import ClaimedEvent, StopReason
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Outage, Turn
 from restante_agent.worker import actions
-from restante_agent.worker.agent import await_in_context, get_call_soon
+from restante_agent.worker.agent import await_in_context
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
 
 _EXITED = (
@@ -82,8 +84,8 @@ class Receiver:
             timeout counts from the time at which the server signed the request.
         secrets: The callback's secrets, newest first. The default is RESTANTE_CALLBACK_SECRET.
             While there is none, each request gets 503 and the log says why.
-        client: The client that sends `Ask` and `Turn`. Other outcomes need no credentials. The
-            default is ``Client()``, which is created on first use.
+        client: The client that saves steps and sends `Ask` and `Turn`. Nothing else needs
+            credentials. The default is ``Client()``, which is created on first use.
         jwks: The server's key set or `make_key_fetcher`, to also verify the server's signature.
         origin: With `jwks`, the public scheme and host of the callback, if a proxy changes them.
         send_traces: Send the stack trace of a failed attempt, for the console.
@@ -170,11 +172,13 @@ class Receiver:
         if deadline.has_passed:
             return report_outage(_LATE)
         delivery = WorkerDelivery(event)
+        delivery.step_store = CallbackStepSaver(self._api.get_client, runtime)
         try:
             action = await self._run_handler(runtime, delivery, deadline)
         finally:
             deadline.cancel_timer()
-        if action is None:
+            await delivery.end_steps(is_async=runtime.is_async)
+        if (action := actions.apply_step_rejection(delivery, action)) is None:
             return report_timeout(delivery, deadline.failure)
         if not self._send_traces:
             action = actions.remove_trace(action)
@@ -197,6 +201,7 @@ class Receiver:
                 except BaseException as raised:
                     if (result := actions.find_raised_outcome(raised)) is None:
                         raise
+            delivery.check_steps_awaited()
             return actions.action_for_result(delivery, result)
         except checks.HandlerDidNotRun as error:
             return actions.make_outage(error, None)

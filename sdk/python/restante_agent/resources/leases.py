@@ -211,16 +211,22 @@ class LeaseCalls(Resource[Mode]):
         *,
         lease_seconds: int | None = None,
         progress: Mapping[str, Any] | str | None = None,
+        step: types.Step | None = None,
         run: types.RunReport | None = None,
     ) -> Call[types.RenewResult]:
         """Extend a lease, and optionally report `progress` (a text or a JSON object of at most 4 KiB).
 
+        `step` is ``{"name": ..., "result": ...}``, which later claims return in the event's `steps`.
+        The first result of a name stays. Without `lease_seconds`, the lease's end does not change.
+
         Raises:
+            PayloadTooLarge: The results of the event's steps together exceed the payload limit.
+            ValidationFailed: The event already has 100 steps.
             StaleClaim: The lease has ended.
 
         """
         settlement = types.Settlement(
-            event_id, claim_generation, types.Renew(lease_seconds, progress), run
+            event_id, claim_generation, types.Renew(lease_seconds, progress, step), run
         )
         return build_settle_call(self.session, settlement)
 
@@ -386,7 +392,7 @@ def build_settle_call(session: ApiSession, item: types.Settlement, **extra: obje
         method="POST",
         path=f"/api/v1/agents/{session.require_agent_id()}/inbox/{event_id}/{operation}",
         body=body | build_body(**extra),
-        probe=_build_probe(session) if operation == "ack" else None,
+        probe=_build_probe(session) if operation == "ack" or "step" in body else None,
     )
 
     def recover(error: ApiError) -> object:
@@ -414,9 +420,11 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
             operation, fields = "release", {"ask": build_body(**action.question.as_json())}
         case Reject():
             operation, fields = "reject", {"reason": action.reason}
-        case types.Renew(lease_seconds, progress):
+        case types.Renew(lease_seconds, progress, step):
             operation = "renew"
             fields = {"lease_seconds": lease_seconds, "progress": wrap_progress(progress)}
+            if step is not None:
+                fields["step"] = {key: to_json_value(value, key) for key, value in step.items()}
         case _:
             raise TypeError(
                 f"{item!r:.200} is not a valid settlement. Write"

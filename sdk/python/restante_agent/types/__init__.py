@@ -1,6 +1,6 @@
 """The API's request and response types, with one module for each feature.
 
-All types are frozen dataclasses. Decoding ignores unknown fields, so a newer server is compatible.
+Responses are frozen dataclasses. Decoding ignores unknown fields, so a newer server is compatible.
 The `raw` attribute of a response holds the JSON object as the server sent it.
 """
 
@@ -21,6 +21,7 @@ from restante_agent.types.claims import RenewResult as RenewResult
 from restante_agent.types.claims import RunReport as RunReport
 from restante_agent.types.claims import Settlement as Settlement
 from restante_agent.types.claims import SettleResult as SettleResult
+from restante_agent.types.claims import Step as Step
 from restante_agent.types.claims import StopReason as StopReason
 from restante_agent.types.claims import Summary as Summary
 from restante_agent.types.claims import TurnResult as TurnResult

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import Any, TypedDict
 
 from restante_agent._internal.logs import log
 from restante_agent.errors import ApiError
@@ -55,6 +55,7 @@ class ClaimedEvent(Event):
         ordering_gap: How many numbers just before `ordering_sequence` were skipped, because those
             events were quarantined, cancelled or expired.
         description: With `describe`, the event as text for a model. What others wrote is marked.
+        steps: The results of the steps that earlier runs have saved, by name, or None.
 
     """
 
@@ -65,6 +66,7 @@ class ClaimedEvent(Event):
     answer: Answer | None = None
     ordering_gap: int = 0
     description: str | None = None
+    steps: Mapping[str, Any] | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,12 +109,20 @@ class ActiveClaims(ListResult[ClaimedEvent]):
     sent_at: float = 0.0
 
 
+class Step(TypedDict):
+    """A finished step: a `name` of 1 to 100 characters, and any JSON value as its `result`."""
+
+    name: str
+    result: Any
+
+
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """Extend the lease. `progress` is a text or a JSON object of at most 4 KiB."""
+    """Extend the lease, and optionally save `progress` or a `step`, as `Client.renew` does."""
 
     lease_seconds: int | None = None
     progress: Mapping[str, Any] | str | None = None
+    step: Step | None = field(default=None, repr=False)
 
 
 def wrap_progress(progress: object) -> object:

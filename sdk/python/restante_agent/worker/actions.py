@@ -253,6 +253,14 @@ def handle_error(
     return action
 
 
+def apply_step_rejection(delivery: WorkerDelivery, action: Action | None) -> Action | None:
+    """Reject an unfinished event whose step could not be saved, because a retry would repeat it."""
+    rejection = delivery.step_rejection
+    if rejection is None or (action and isinstance(get_ending(action), Ack)):
+        return action
+    return rejection
+
+
 def remove_trace(action: Action) -> Action:
     """Return `action` without the stack trace of its error."""
     ending = get_ending(action)

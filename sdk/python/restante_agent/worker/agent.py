@@ -13,11 +13,10 @@ from functools import cached_property, partial
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
-from threading import Condition, Thread, get_ident
+from threading import Condition, Thread, current_thread, get_ident
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import anyio
-import anyio.lowlevel
 from anyio.abc import TaskGroup
 
 from restante_agent._internal.checks import (
@@ -30,6 +29,7 @@ from restante_agent._internal.checks import (
     hide_private_parameters,
 )
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
+from restante_agent._internal.event_loops import get_call_soon
 from restante_agent._internal.process_state import identify_process
 from restante_agent._internal.state_directory import (
     consumer_name,
@@ -45,7 +45,6 @@ from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import (
     GIVE_UP_SECONDS,
     MAX_WAITING,
-    Job,
     Recovery,
     Runtime,
     Worker,
@@ -53,6 +52,7 @@ from restante_agent.worker.loop import (
 )
 from restante_agent.worker.signals import stop_at_exit, stop_on_signals
 from restante_agent.worker.state import AsyncCondition, WorkerState
+from restante_agent.worker.steps import Job
 
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
 ResultT = TypeVar("ResultT")
@@ -322,7 +322,7 @@ class ThreadRuntime:
     def __init__(self, pool_size: int) -> None:
         self._pool_size = pool_size
         self._queue: SimpleQueue[Job | None] = SimpleQueue()
-        self._threads: list[Thread] = []
+        self._threads: set[Thread] = set()
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -334,13 +334,20 @@ class ThreadRuntime:
         finally:
             for _ in range(self._pool_size):
                 self._queue.put(None)
-            for thread in self._threads:
-                thread.join(timeout=1.0)
+            for thread in self._threads.copy():
+                with suppress(RuntimeError):  # A late handler is just starting it.
+                    thread.join(timeout=1.0)
 
     def start(self, job: Job) -> None:
-        thread = Thread(target=lambda: run_blocking(job()), daemon=True, name="restante")
+        def run() -> None:
+            try:
+                run_blocking(job())
+            finally:
+                self._threads.discard(current_thread())
+
+        thread = Thread(target=run, daemon=True, name="restante")
+        self._threads.add(thread)
         thread.start()
-        self._threads.append(thread)
 
     def submit(self, job: Job, *, busy_slots: int) -> None:
         while self._pool_size < busy_slots:  # Some handlers wait for other agents.
@@ -372,17 +379,18 @@ class TaskRuntime:
 
     def __init__(self, group: TaskGroup) -> None:
         self._group, self._thread = group, get_ident()
-        self._loops: list[anyio.CancelScope] = []
+        self._loops: set[anyio.CancelScope] = set()
         self._call_soon = get_call_soon()
 
     def start(self, job: Job) -> None:
         # The loops outlive a cancellation of the run, because its shutdown still settles events.
         scope = anyio.CancelScope(shield=True)
-        self._loops.append(scope)
+        self._loops.add(scope)
 
         async def run() -> None:
             with scope:
                 await job()
+            self._loops.remove(scope)
 
         self._group.start_soon(run)
 
@@ -410,16 +418,6 @@ class TaskRuntime:
 
     def shield(self) -> anyio.CancelScope:
         return anyio.CancelScope(shield=True)
-
-
-def get_call_soon() -> Callable[[Callable[[], None]], Any]:
-    """Return a function with which any thread can schedule a call on the running event loop."""
-    # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
-    loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
-    call_soon: Callable[..., Any] = (
-        getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
-    )
-    return call_soon
 
 
 def _call_in_new_context(handler: Callable[[Delivery], object], delivery: WorkerDelivery) -> object:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import replace
 from threading import Event, Lock
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from restante_agent import _json
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent.errors import Stopped
 from restante_agent.types import Answer, ClaimedEvent, RunReport, StopReason
 from restante_agent.types.claims import wrap_progress
+from restante_agent.types.outcomes import Reject
 from restante_agent.worker.journal import CompletedEvent
+from restante_agent.worker.steps import MemoryStepStore, Steps, StepStore
+
+T = TypeVar("T")
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
 _CONFIRM_POLL_SECONDS = 0.25
@@ -44,6 +48,9 @@ class Delivery:
         self._first_generation = event.claim_generation
         self._lock = Lock()
         self._stop_event: Event | None = None  # Created on demand, because few handlers wait.
+        self._steps: Steps | None = None  # Also created on demand.
+        self._step_store: StepStore | None = None
+        self._has_ended = False
 
     def __dir__(self) -> list[str]:
         return list(object.__dir__(Delivery(self.event)))  # Without the worker's own members.
@@ -145,6 +152,45 @@ class Delivery:
             )
         self._store_progress(plain)
 
+    @overload
+    def step(self, name: str, function: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]: ...
+    @overload
+    def step(self, name: str, function: Callable[[], T]) -> T: ...
+    def step(self, name: str, function: Callable[[], Any]) -> Any:
+        """Run `function` once for this event, save its result on the server, and return it.
+
+        A later run of the handler gets the saved result without calling the function, also after a
+        crash, a retry, an `Ask` or a redrive. A crash before the save repeats the step.
+
+        >>> draft = delivery.step("draft", lambda: model.write(delivery.payload))
+        >>> draft = await delivery.step("draft", lambda: model.write_async(delivery.payload))
+
+        In async code, await the call. Anywhere else, such as in a thread, it blocks.
+
+        Args:
+            name: From 1 to 100 characters, and unique in a run. An event can have 100 steps.
+            function: Takes no arguments. In async code, it may be async or return an awaitable. If
+                it raises an exception, nothing is saved, and the name can be used again.
+
+        Returns:
+            The result as plain JSON, also in the first run. For example, a dataclass becomes a dict.
+
+        Raises:
+            TypeError: An argument has the wrong type, or blocking code passed an async function.
+            ValueError: The name is invalid or already used, or the event has 100 steps.
+            Stopped: The handler should stop, so the function was not called, or the lease was lost.
+            Reject: The result is not JSON, or all results together exceed the payload limit.
+            Outage: A `Receiver` lacks the agent's credentials, or cannot reach the server.
+
+        """
+        if self._has_ended:
+            raise Stopped(str(self.stop_reason or StopReason.LEASE_LOST))
+        with self._lock:
+            if self._steps is None:
+                store = self._step_store or MemoryStepStore(self.event.steps or {})
+                self._steps, self._step_store = Steps(self, store), store
+        return self._steps.run(name, function)
+
     def _store_progress(self, progress: Mapping[str, Any]) -> None:
         self.progress = progress
 
@@ -197,6 +243,36 @@ class WorkerDelivery(Delivery):
     def can_pause(self) -> bool:
         """Whether the handler has called `on_pause`."""
         return self._pause_listener is not None
+
+    @property
+    def step_store(self) -> StepStore | None:
+        """Where `step` saves its results. Without a store, they stay in memory."""
+        return self._step_store
+
+    @step_store.setter
+    def step_store(self, store: StepStore) -> None:
+        self._step_store = store
+
+    @property
+    def waits_for_steps(self) -> bool:
+        """Whether the handler's steps only wait for the server."""
+        return self._steps is not None and self._steps.is_waiting
+
+    @property
+    def step_rejection(self) -> Reject | None:
+        """The rejection for a step that could not be saved, or None."""
+        return self._steps.rejection if self._steps else None
+
+    def check_steps_awaited(self) -> None:
+        """Raise TypeError if the handler has forgotten to await a step."""
+        if self._steps is not None:
+            self._steps.check_awaited()
+
+    async def end_steps(self, *, is_async: bool) -> None:
+        """Refuse further steps, and wait until the finished ones are saved."""
+        self._has_ended = True
+        if self._steps is not None:
+            await self._steps.wait_for_saves(is_async=is_async)
 
     def on_stop(self, listener: Callable[[StopReason], None]) -> None:
         """Call `listener` once when the handler should stop, or now if it already should."""

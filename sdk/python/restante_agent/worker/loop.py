@@ -18,7 +18,7 @@ import math
 import os
 import sqlite3
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -58,10 +58,11 @@ from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import Finished, Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, WorkerState
+from restante_agent.worker.step_saver import StepSaver
+from restante_agent.worker.steps import Job
 from restante_agent.worker.stream import NotificationListener
 
 Recovery = Callable[[errors.CursorGone, State | None], None]
-Job = Callable[[], Coroutine[Any, Any, None]]
 
 GIVE_UP_SECONDS = 60.0
 """How long a run with `until_empty` waits for the server or the end of an outage by default."""
@@ -121,7 +122,7 @@ class Runtime(Protocol):
     is_async: bool
 
     def start(self, job: Job) -> None:
-        """Run a background loop."""
+        """Run a job in the background, until it returns or the run ends."""
 
     def submit(self, job: Job, *, busy_slots: int) -> None:
         """Run a job in a handler slot. `busy_slots` is the number of slots in use, with this one."""
@@ -166,6 +167,7 @@ class Worker:
         )
         self._settler = Settler(client, state, journal, self._renewer, runtime.run_io)
         self._fetcher = Fetcher(client, state, journal, self._settler, consumer, config)
+        self._step_saver = StepSaver(client, state, self._renewer, runtime)
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()
         self._busy_slots = 0
@@ -197,8 +199,12 @@ class Worker:
             if (start := self._state.outage.start_handler(delivery)) is None:
                 self._settler.release_untried([delivery])
                 return
-        completed = delivery.completed
-        action = Ack(completed.result) if completed else await self._run_handler(delivery)
+        completed, delivery.step_store = delivery.completed, self._step_saver
+        try:
+            action = Ack(completed.result) if completed else await self._run_handler(delivery)
+        finally:
+            await delivery.end_steps(is_async=self._runtime.is_async)
+        action = actions.apply_step_rejection(delivery, action)
         if action := self._update_outage(delivery, start, action):
             action = action if self._config.send_traces else actions.remove_trace(action)
             await self._settler.settle(delivery, action, known=bool(completed))
@@ -439,6 +445,7 @@ class Worker:
                         except BaseException as raised:
                             if (result := actions.find_raised_outcome(raised)) is None:
                                 raise
+                    delivery.check_steps_awaited()
                     return actions.action_for_result(delivery, result)
                 except HandlerDidNotRun as error:
                     self._state.fail(error)

@@ -1,7 +1,8 @@
 """Renew leases as they become due, and resume those that ran out during a sleep or an outage.
 
 Only the server decides that a lease is lost. While a lease has run out, the worker claims nothing
-new and pauses the handler. A handler that cannot be paused is stopped once a request has failed.
+new and pauses the handler. A handler that cannot be paused is stopped once a request has failed,
+unless it only waits in a step.
 """
 
 from __future__ import annotations
@@ -128,9 +129,9 @@ class LeaseRenewer:
                     state.leases.make_due(delivery, now)
                     state.changed.notify_all()
             is_failing = self._failing_since is not None
-        for delivery in expired:
-            if is_failing and not delivery.can_pause:
-                delivery.stop(StopReason.LEASE_EXPIRED)
+            working = [d for d in expired if not (d.can_pause or d.waits_for_steps)]
+        for delivery in working if is_failing else ():
+            delivery.stop(StopReason.LEASE_EXPIRED)
 
     def _is_login_in_use(self) -> bool:
         """Return whether a command may hold the login's lock, which resuming needs for a token."""

@@ -11,6 +11,7 @@ import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from random import Random
 
 from restante_agent import _json, errors
 from restante_agent._internal.clock import SLICE_SECONDS
@@ -265,15 +266,13 @@ class Settler:
 
     def _record_failure(self, batch: Sequence[Finished], error: errors.RestanteError) -> float:
         """Count a failed request, and return the seconds to wait before the next."""
-        failures, random = max(item.failures for item in batch), self._state.random
+        failures = max(item.failures for item in batch)
         if not self._state.downtime.record_failure(error) and not failures:
             message = "Settling failed and will be retried event_id=%s count=%d error=%s"
             log.warning(message, batch[0].delivery.event.event_id, len(batch), error)
         for item in batch:
             item.failures += 1
-        if retry_after := errors.get_retry_after(error):
-            return retry_after * random.uniform(1.0, 1.25)
-        return random.uniform(0.1, min(MAX_RETRY_SECONDS, 2.0 ** min(failures, 10)))
+        return choose_retry_delay(error, failures, self._state.random)
 
     def _retry(self, batch: Sequence[Finished], *, delay: float, alone: bool) -> None:
         send_at = self._state.clock.monotonic() + delay
@@ -325,6 +324,13 @@ class Settler:
                 " disk space and the permissions of the state directory."
             )
         )
+
+
+def choose_retry_delay(error: errors.RestanteError, failures: int, random: Random) -> float:
+    """Return the seconds to wait after `error`, for a request with `failures` earlier failures."""
+    if retry_after := errors.get_retry_after(error):
+        return retry_after * random.uniform(1.0, 1.25)
+    return random.uniform(0.1, min(MAX_RETRY_SECONDS, 2.0 ** min(failures, 10)))
 
 
 def is_refused_batch(error: BaseException) -> bool:

@@ -193,7 +193,9 @@ class WorkerState:
         if generation != delivery.generation:
             log.info("Resumed event_id=%s generation=%d", event.event_id, generation)
         delivery.claim_id, delivery.sent_run, delivery.has_blocked = claim.claim_id, None, False
-        delivery.event = replace(delivery.event, claim_generation=generation, fence=event.fence)
+        delivery.event = replace(
+            delivery.event, claim_generation=generation, fence=event.fence, steps=event.steps
+        )
         self.leases.extend(delivery, since=claim.sent_at, remaining_seconds=seconds)
 
     def list_running(self, claim_id: str) -> list[str]:

@@ -1,0 +1,50 @@
+"""Pass work between threads and the event loop of asyncio or Trio."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+import anyio
+import anyio.lowlevel
+
+
+def get_call_soon() -> Callable[[Callable[[], None]], Any]:
+    """Return a function with which any thread can schedule a call on the running event loop."""
+    # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
+    loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
+    call_soon: Callable[..., Any] = (
+        getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
+    )
+    return call_soon
+
+
+def is_in_task() -> bool:
+    """Return whether the caller runs in an async task.
+
+    A running loop is no proof. Playwright's blocking API leaves one set in the caller's thread.
+    """
+    with suppress(RuntimeError):
+        return asyncio.current_task() is not None
+    with suppress(RuntimeError):
+        anyio.lowlevel.current_token()  # of Trio
+        return True
+    return False
+
+
+async def wait_until_done(future: Future[None], *, is_async: bool) -> None:
+    """Wait for a future, which a cancellation leaves running. Without `is_async`, this blocks."""
+    if future.done() or not is_async:
+        future.exception()
+        return
+    done, call_soon = anyio.Event(), get_call_soon()
+
+    def wake(_: object) -> None:
+        with suppress(RuntimeError):  # The event loop has ended.
+            call_soon(done.set)
+
+    future.add_done_callback(wake)
+    await done.wait()

@@ -1,0 +1,87 @@
+"""Save the steps of a callback's handler through the API, which needs the agent's credentials."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextvars import copy_context
+from threading import Thread
+
+from restante_agent import errors
+from restante_agent._internal.http import RetryPolicy
+from restante_agent._internal.logs import log
+from restante_agent.callbacks.api_settler import ADD_CREDENTIALS
+from restante_agent.callbacks.runtimes import Runtime
+from restante_agent.client import AsyncClient, Client, run_blocking
+from restante_agent.types import RenewResult, Step, StopReason
+from restante_agent.types.outcomes import Outage
+from restante_agent.worker import actions
+from restante_agent.worker.delivery import WorkerDelivery
+from restante_agent.worker.steps import Job
+
+_ATTEMPTS = 10
+_MIN_TIMEOUT_SECONDS = 2.0
+
+
+class CallbackStepSaver:
+    """The `StepStore` of one request. Its jobs block a thread of their own."""
+
+    def __init__(self, get_client: Callable[[], Client | AsyncClient], runtime: Runtime) -> None:
+        self._get_client, self._wait = get_client, runtime.make_waiter()
+        self._has_access = False
+
+    def is_ready(self, delivery: WorkerDelivery) -> bool:
+        return self._has_access and delivery.lease_remaining_ms > 0
+
+    async def prepare(self, delivery: WorkerDelivery) -> None:
+        if not delivery.lease_remaining_ms:
+            delivery.stop(StopReason.TIMEOUT)
+            return
+        try:
+            # No lease has generation 0, so this changes nothing. Only the event's own agent is told
+            # that the claim is stale.
+            self._renew(delivery, 0, None)
+        except errors.StaleClaim as error:
+            if error.current_generation not in (None, delivery.generation):
+                delivery.stop(StopReason.LEASE_LOST)
+        except errors.RestanteError as error:
+            raise _make_outage(delivery, error, "reach the API before a step") from None
+        self._has_access = True
+
+    async def save(self, delivery: WorkerDelivery, step: Step) -> None:
+        try:
+            if self._renew(delivery, delivery.generation, step).cancel_requested:
+                delivery.stop(StopReason.CANCEL_REQUESTED)
+        except errors.CONTENT_ERRORS:
+            raise
+        except (errors.StaleClaim, errors.NotFound):
+            delivery.stop(StopReason.LEASE_LOST)
+            delivery.raise_if_stopped()
+        except errors.RestanteError as error:
+            raise _make_outage(delivery, error, f"save the step {step['name']!r}") from None
+
+    def start(self, job: Job) -> None:
+        run = copy_context().run
+        Thread(target=lambda: run(run_blocking, job()), daemon=True, name="restante").start()
+
+    def _renew(self, delivery: WorkerDelivery, generation: int, step: Step | None) -> RenewResult:
+        # Give up in time to report an outage. A timeout of the callback could use an attempt.
+        client, seconds = self._get_client(), delivery.lease_remaining_ms / 1000
+        timeout = max(seconds * 0.4 / _ATTEMPTS, _MIN_TIMEOUT_SECONDS)
+        client = client.with_options(
+            timeout=min(client.session.read_seconds, timeout),
+            max_retries=RetryPolicy(attempts=_ATTEMPTS, budget_seconds=seconds / 2),
+        )
+        event_id = delivery.event.event_id
+        if isinstance(client, AsyncClient):
+            renewed: RenewResult = self._wait(client.renew(event_id, generation, step=step))
+            return renewed
+        return client.renew(event_id, generation, step=step)
+
+
+def _make_outage(delivery: WorkerDelivery, error: errors.RestanteError, task: str) -> Outage:
+    if isinstance(error, errors.TRANSIENT_ERRORS):
+        reason = f"The receiver could not {task}: {error}"
+        return actions.make_outage(reason, errors.get_retry_after(error))
+    # Members can read an outage, so only the log has details such as the saved logins.
+    log.warning("Steps cannot be saved event_id=%s error=%s", delivery.event.event_id, error)
+    return Outage(f"The handler called delivery.step, {ADD_CREDENTIALS}")
