@@ -2,6 +2,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { webcrypto } from "node:crypto";
 import { setMaxListeners } from "node:events";
+import { hostname } from "node:os";
 
 import { createFetch } from "./lib/node_fetch.js";
 import { onStopSignal } from "./lib/node_signals.js";
@@ -11,6 +12,7 @@ import { platform, version } from "./lib/platform.js";
 Object.assign(platform, {
   crypto: globalThis.crypto ?? webcrypto, // Node 18 has no global crypto.
   userAgent: `restante-agent/${version} node/${process.versions.node}`,
+  hostName: hostname,
   openState: openFileState,
   handlerContext: new AsyncLocalStorage(),
   createFetch,

@@ -6,7 +6,7 @@ type CamelCase<Name> = Name extends `${infer Head}_${infer Tail}` ? `${Head}${Ca
 /** Any fields of a response, in camel case or under their own names. */
 type Overrides<Fields> = { [Name in keyof Fields as Name | CamelCase<Name>]?: Fields[Name] };
 
-/** The options of makeDelivery(). They include the event's fields, such as `type`, `attempts` and `progress`. */
+/** The options of makeDelivery(). They include the event's fields, such as `type`, `attempts` and `steps`. */
 export interface DeliveryOptions extends Overrides<Omit<wire.ClaimedEvent, "payload" | "answer" | "producer">> {
   /**
    * A person's decision: "accept", "decline", or an object such as `{ decision: "edit", value: 5 }`. For any other
@@ -26,6 +26,7 @@ export interface DeliveryOptions extends Overrides<Omit<wire.ClaimedEvent, "payl
 
 /**
  * Build the Delivery of a new event's first attempt. The handler gets a copy of `payload`, as JSON.
+ * Steps need no server. Pass saved results as `steps`, and read those of a run from `delivery.event.steps`.
  * @example
  * const question = await handle(makeDelivery({ order: 7 }));
  * assert.deepStrictEqual(question, new Ask("approvals", { text: "Refund order 7?" }));

@@ -1,6 +1,7 @@
 /** The entry point of restante-agent/testing. testing.d.ts documents it. */
 import { isObject, MAX_DEPTH, toJsonValue } from "./lib/encoding.js";
 import { ConfigurationError } from "./lib/errors.js";
+import { escapeLog, HANDLER_OPTIONS } from "./lib/handler_options.js";
 import { parseJson, stringifyJson } from "./lib/json.js";
 import { Delivery } from "./lib/leases.js";
 import { checkNames, omitUndefined, toSnakeCase } from "./lib/options.js";
@@ -13,11 +14,16 @@ const DECISIONS = ["accept", "edit", "respond", "decline"];
 const STOP_REASONS = ["lease_lost", "lease_expired", "access_denied", "cancel_requested", "shutdown", "timeout"];
 const PERSON = { id: `opr_${"0".repeat(32)}`, email: "person@example.com" };
 const PRODUCER = { kind: "service", id: `svc_${"0".repeat(32)}`, name: "test-producer", signed: false };
+/** The steps stay in `delivery.event.steps`. */
+const STEP_STORE = { log: escapeLog(HANDLER_OPTIONS.log), prepare: async () => {}, save: async () => true };
 
 export function makeDelivery(payload = {}, options = {}) {
   const { question, stop_reason: stopReason, ...fields } = renameFields("The second argument", options);
   const event = override("The event", buildEvent(payload), fields);
   event.producer = override("producer", PRODUCER, event.producer);
+  if (event.steps != null && !isObject(event.steps)) {
+    throw new ConfigurationError('steps must be an object of results by name, such as { draft: "Hello" }.');
+  }
   if (event.answer != null) event.answer = buildAnswer(event.answer, question ?? {});
   else if (question != null) throw new ConfigurationError('question needs an answer, such as answer: "accept".');
   event.claim_generation ??= event.attempts + (event.answer ? 1 : 0); // Asking ends a lease without using an attempt.
@@ -27,6 +33,7 @@ export function makeDelivery(payload = {}, options = {}) {
   }
   const received = parseJson(stringifyJson(toJsonValue(event, "event", MAX_DEPTH + 2)));
   const delivery = new Delivery(received, systemClock);
+  delivery.stepStore = STEP_STORE;
   delivery.leaseDeadline = systemClock.now() + event.lease_remaining_ms / 1000;
   if (stopReason != null) delivery.stop(checkChoice("stopReason", stopReason, STOP_REASONS));
   return delivery;
@@ -68,6 +75,7 @@ function buildEvent(payload) {
     schedule: undefined,
     ordering_gap: undefined,
     answer: undefined,
+    steps: undefined,
   };
 }
 

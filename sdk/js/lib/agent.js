@@ -4,6 +4,7 @@
  * Worker.run() claims events through the Fetcher and calls Worker.#handle() for each of them. While a handler runs,
  * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
  * prefetch.js decides how many events to claim, and outage.js pauses the claims after a handler reports an outage.
+ * steps.js saves a handler's steps.
  */
 
 import { DowntimeLog } from "./downtime.js";
@@ -15,14 +16,15 @@ import { checkNames, checkRange, omitUndefined } from "./options.js";
 import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
-import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
+import { Ack, leaseOutcome, outcomeOfStop, Settler } from "./settle.js";
+import { runHandler, WorkerStepStore } from "./steps.js";
 import { NotificationListener, SharedStream } from "./stream.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { PollSchedule, SCOPE_RETRY_SECONDS, uniform } from "./timing.js";
 
 /**
  * @import { AgentOptions, Claim, ClaimRequest, Client, Handler, Log, Outcome } from "./types.js"
- * @import { Position, SdkError, Settlement, StateStore, Summary, WorkerOptions } from "./types.js"
+ * @import { Position, Reservation, SdkError, Settlement, StateStore, Summary, WorkerOptions } from "./types.js"
  */
 
 /** How long handlers may take to return after their signal is aborted at shutdown. */
@@ -116,6 +118,8 @@ export class Worker {
   /** @type {StateStore} */
   state = null;
   consumer = null;
+  /** @type {Reservation} */
+  reservation = null;
   /**
    * The newest known position of the inbox.
    * @type {Position | null}
@@ -138,6 +142,7 @@ export class Worker {
   #changed = null;
   #prefetch;
   #outage;
+  #stepStore;
   #busySlots = 0;
   /**
    * The deliveries whose handlers wait for another agent.
@@ -186,6 +191,7 @@ export class Worker {
     this.fetcher = new Fetcher(this);
     this.leases = new LeaseRenewer(this);
     this.settler = new Settler(this);
+    this.#stepStore = new WorkerStepStore(this);
   }
 
   async run() {
@@ -199,13 +205,13 @@ export class Worker {
   /** @param {StateStore} state */
   async #runAsConsumer(state) {
     this.state = state;
-    const { name, free } = await this.state.consumer(this.options.consumer);
-    this.consumer = name;
+    this.reservation = await this.state.consumer(this.options.consumer);
+    this.consumer = this.reservation.name;
     try {
       await this.fetcher.loadPosition();
       await this.#runLoops();
     } finally {
-      await free();
+      await this.reservation.free();
     }
   }
 
@@ -440,10 +446,7 @@ export class Worker {
       this.notify();
     };
     try {
-      const result = await platform.handlerContext.run(delivery, () => this.handler(delivery));
-      return outcomeOfResult(delivery, result, this.log);
-    } catch (error) {
-      return outcomeOfError(delivery, error, this.log, this.options.outageErrors);
+      return await runHandler(this.handler, delivery, this.#stepStore, this.options.outageErrors);
     } finally {
       delivery.onWait = null; // A call that the handler did not await can outlive it.
       this.#asking.delete(delivery);
@@ -777,12 +780,15 @@ class Fetcher {
     return (this.#worker.options.projects ?? []).filter((project) => !denied.has(project));
   }
 
-  /** Settle the events that an earlier process with this consumer name held when it was killed. */
+  /** Settle the events that an earlier process held when it was killed, under this consumer name or an earlier one. */
   async #settleAbandoned() {
-    const { consumer, settler } = this.#worker;
-    const { events } = await this.#client.leases.list({ consumer });
-    for (const event of events) await settler.settleAbandoned(this.#client, event);
-    await this.#client.leases.releaseAll({ consumer }); // That process will not resume its expired leases.
+    const { reservation, settler } = this.#worker;
+    for (const consumer of [...(reservation.earlierNames ?? []), reservation.name]) {
+      const { events } = await this.#client.leases.list({ consumer });
+      for (const event of events) await settler.settleAbandoned(this.#client, event, consumer);
+      await this.#client.leases.releaseAll({ consumer }); // That process will not resume its expired leases.
+    }
+    if (reservation.earlierNames?.length) await reservation.forgetEarlierNames();
     this.#hasSettledAbandoned = true;
   }
 

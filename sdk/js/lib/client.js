@@ -110,7 +110,8 @@ export class Client {
   async renew(...args) {
     const fields = readLeaseArguments("renew", args);
     fields.progress = toProgress(fields.progress);
-    const response = await sendLease(this.core, "renew", fields, { expects: "lease_remaining_ms" });
+    const options = { expects: "lease_remaining_ms", probeOn413: "step" in fields };
+    const response = await sendLease(this.core, "renew", fields, options);
     return { ...parseBody(response), sent_at: response.sentAt };
   }
 

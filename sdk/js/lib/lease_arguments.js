@@ -7,7 +7,7 @@ import { checkNames, toFields, toSnakeCase } from "./options.js";
 
 const OPERATIONS = ["ack", "release", "reject", "renew"];
 /** The options that can be added to a copy of an event. An event's `progress` is that of an earlier attempt. */
-const OPTIONS = ["result", "run", "error", "delay_seconds", "ask", "outage", "reason", "lease_seconds"];
+const OPTIONS = ["result", "run", "error", "delay_seconds", "ask", "outage", "reason", "lease_seconds", "step"];
 
 const isClaimedEvent = (value) => isObject(value) && "project" in value && "claim_generation" in value;
 

@@ -4,12 +4,13 @@ import * as errors from "./errors.js";
 import { isTraceparent } from "./http.js";
 import { toProgress } from "./lease_arguments.js";
 import { checkNames } from "./options.js";
+import { StepRunner } from "./steps.js";
 import { uniform } from "./timing.js";
 
 /**
  * @import { Worker } from "./agent.js"
  * @import { Claim, ClaimedEvent, Clock, Lease, RenewResponse, SdkError, SettleResult } from "./types.js"
- * @import { StopReason } from "./types.js"
+ * @import { StepStore, StopReason } from "./types.js"
  */
 
 const MAX_PROGRESS_BYTES = 4 * 1024;
@@ -79,9 +80,17 @@ export class Delivery {
   onWait = null;
   /** The last Release, Ask, Reject, AttemptFailed or Outage that the handler has created. */
   createdOutcome = null;
+  /** @type {StepStore | null} */
+  stepStore = null;
+  /**
+   * Created when the handler first uses `step`.
+   * @type {StepRunner | null}
+   */
+  stepRunner = null;
   unsentProgress = null;
   sentRun = null;
   handlerSawStop = false;
+  hasHandlerEnded = false;
   leaseDeadline = 0;
   earlierReleases;
   /** Whether the lease ran out while the event loop was blocked, or null if it has not run out. */
@@ -152,6 +161,12 @@ export class Delivery {
     return this.#run === this.sentRun ? null : this.#run;
   }
 
+  /** This is a getter, so that a handler can destructure it. */
+  get step() {
+    this.stepRunner ??= new StepRunner(this, this.stepStore);
+    return (name, work) => this.stepRunner.run(name, work);
+  }
+
   throwIfStopped() {
     if (this.stopped) throw new errors.Stopped(this.stopReason);
   }
@@ -186,7 +201,8 @@ export class Delivery {
 
 /**
  * Renews a worker's leases, and resumes those that ran out during a sleep or an outage. Only the server decides that a
- * lease is lost. A handler is also stopped if its lease has run out and a request has failed. Times are in seconds.
+ * lease is lost. A handler is also stopped if its lease has run out and a request has failed, unless its steps only wait
+ * for the server. Times are in seconds.
  */
 export class LeaseRenewer {
   #worker;
@@ -254,6 +270,15 @@ export class LeaseRenewer {
     this.#worker.notify();
   }
 
+  /** Record that a step was saved. If renewals have been failing, they need not wait for their next retry. */
+  recordServerReached() {
+    this.#worker.downtime.recordSuccess();
+    if (this.#failingSince === null) return;
+    const now = this.#worker.clock.now();
+    for (const lease of this.#leases.values()) lease.renewAt = Math.min(lease.renewAt, now);
+    this.#worker.notify();
+  }
+
   /**
    * Give running handlers their own events, and return the claim's other events. A claim that began before a sleep can
    * take an event whose lease ran out during that sleep.
@@ -299,7 +324,9 @@ export class LeaseRenewer {
     const worker = this.#worker;
     while (!worker.closed) {
       const now = worker.clock.now();
-      if (this.#failingSince !== null) for (const delivery of this.#findExpired()) delivery.stop("lease_expired");
+      if (this.#failingSince !== null) {
+        for (const delivery of this.#findExpired()) if (!delivery.stepRunner?.isWaiting) delivery.stop("lease_expired");
+      }
       const deadlines = this.#activeLeases().map(({ delivery }) => delivery.leaseDeadline);
       await worker.waitForChange(Math.min(...deadlines.filter((deadline) => deadline > now)) - now);
     }
@@ -388,9 +415,10 @@ export class LeaseRenewer {
    * @param {ClaimedEvent} event
    * @param {Claim} claim
    */
-  #continueUnder(delivery, { event_id, claim_generation, fence, lease_remaining_ms }, claim) {
+  #continueUnder(delivery, { event_id, claim_generation, fence, lease_remaining_ms, steps }, claim) {
     this.#worker.log.info(`Resumed event_id=${event_id} generation=${claim_generation}`);
     Object.assign(delivery.event, { claim_generation, fence });
+    if (steps) delivery.event.steps = { ...delivery.event.steps, ...steps };
     delivery.claimId = claim.claim_id;
     if (delivery.run) delivery.run = { ...delivery.run }; // Send it again, with sinceGeneration.
     this.add(delivery, claim.sent_at, lease_remaining_ms / 1000);

@@ -4,7 +4,8 @@
  * record.jsonl has one line per finished event. Processes only append to it, and compact it when no other consumer
  * runs. Reads and appends are blocking calls, which reach only the page cache and cost far less than the thread pool.
  * Each running consumer has a consumer-<slot>.pid file. A restarted process gets the same slot and so the same consumer
- * name, which lets it find the leases that it held before.
+ * name, which lets it find the leases that it held before. That name starts with the host's name, which can change. So
+ * consumer-<slot>.names lists the names under which the slot may still hold leases.
  */
 import { createHash, randomBytes } from "node:crypto";
 import { appendFileSync, closeSync, existsSync, fstatSync, openSync, readSync, statSync } from "node:fs";
@@ -17,6 +18,7 @@ import { parseObject } from "./encoding.js";
 import { ConfigurationError } from "./errors.js";
 import { stringifyJson } from "./json.js";
 import {
+  addHostName,
   consumerSlots,
   FinishedEvents,
   isAhead,
@@ -30,6 +32,7 @@ import {
 
 const RECORD_FILE = "record.jsonl";
 const POSITION_FILE = "position.json";
+const INSTALLATION_FILE = "installation";
 const LOCK_DIRECTORY = "guard";
 const READ_CHUNK_BYTES = 16 * 1024 * 1024;
 /** A lock that is older than this was left by a killed process. */
@@ -174,6 +177,7 @@ export class FileState {
       for (const slot of consumerSlots(name)) {
         const path = this.#path(`consumer-${encodeURIComponent(slot).replaceAll("*", "%2A")}.pid`);
         if (ownPidFiles.has(path) || (await isHeldElsewhere(path))) continue;
+        const names = name === undefined ? await this.#nameSlot(slot) : { name };
         const descriptor = openSync(path, "w", 0o600);
         appendFileSync(descriptor, `${process.pid} ${descriptor}`);
         ownPidFiles.add(path);
@@ -182,7 +186,7 @@ export class FileState {
           await unlink(path).catch(() => {});
           closeSync(descriptor);
         };
-        return { name: name ?? `${await this.#installationId()}-${slot}`, free };
+        return { ...names, free };
       }
       throw noFreeConsumerError(name);
     });
@@ -196,9 +200,23 @@ export class FileState {
     return join(this.#directory, name);
   }
 
+  /** Return a slot's default name and its earlier names. The name is saved first, so that a crash cannot lose it. */
+  async #nameSlot(slot) {
+    const file = `consumer-${slot}.names`;
+    const isNewDirectory = !existsSync(this.#path(INSTALLATION_FILE));
+    const plainName = `${await this.#installationId()}-${slot}`;
+    const name = addHostName(plainName);
+    // An older SDK wrote no such file, and its names had no host.
+    const text = await readFile(this.#path(file), "utf8").catch(() => (isNewDirectory ? "" : plainName));
+    const saved = text.split("\n").filter(Boolean);
+    const save = (names) => this.#writeAtomically(file, `${names.join("\n")}\n`);
+    if (!saved.includes(name)) await save([...saved, name]);
+    return { name, earlierNames: saved.filter((other) => other !== name), forgetEarlierNames: () => save([name]) };
+  }
+
   /** Return a random ID that is stored in the directory. A host name can change, and containers often share one. */
   async #installationId() {
-    const path = this.#path("installation");
+    const path = this.#path(INSTALLATION_FILE);
     const stored = await readFile(path, "utf8").catch(() => null);
     if (stored !== null) return stored.trim();
     const id = randomBytes(6).toString("hex");

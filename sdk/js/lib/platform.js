@@ -13,6 +13,8 @@ export const platform = Object.seal({
   crypto: globalThis.crypto,
   /** The User-Agent header. A page cannot set it. */
   userAgent: null,
+  /** Return the machine's host name. A browser has none. */
+  hostName: () => "",
   /** Opens the default state store. Null selects IndexedDB. */
   openState: null,
   /**

@@ -6,18 +6,19 @@ import { stringifyJson } from "./json.js";
 import { Delivery } from "./leases.js";
 import { checkNames, omitUndefined, toFields } from "./options.js";
 import { FIRST_WAIT_SECONDS } from "./outage.js";
-import { platform } from "./platform.js";
 import * as settle from "./settle.js";
-import { systemClock } from "./timing.js";
+import { lacksSteps, runHandler, sendStep } from "./steps.js";
+import { retryDelay, systemClock } from "./timing.js";
 import { TimestampError, VerificationError, Verifier } from "./verifier.js";
 
 /**
  * @import { ReceiverOptions } from "../callbacks.js"
- * @import { Handler, Outcome, SdkError, Settlement } from "./types.js"
+ * @import { FinishedStep, Handler, Log, Outcome, SdkError, Settlement, StepStore } from "./types.js"
  */
 
 const OPTIONS = ["secrets", "client", "jwks", "origin", ...Object.keys(HANDLER_OPTIONS)];
-const MAX_BODY_BYTES = 16 * 1024 * 1024;
+/** The payload, the steps, the question and the answer can each have up to 8 MiB. */
+const MAX_BODY_BYTES = 33 * 1024 * 1024;
 const DEFAULT_TIMEOUT_SECONDS = 60;
 /** How much earlier a very late handler stops, so that the server still waits for the explanation. */
 const RESPONSE_SECONDS = 2;
@@ -35,6 +36,9 @@ const BODY_WAS_USED =
 const LATE =
   "The handler did not start, because the request is past its deadline or dated in the future. Either the receiver " +
   "has too few threads for the callback's max_in_flight, or its clock is wrong.";
+const NEEDS_CREDENTIALS =
+  "needs the credentials of the callback's agent. Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET " +
+  "for the receiver, or pass { client } to Receiver.";
 const NOT_AN_EVENT =
   "Receiver handles events, but this request is a notification. Register the callback with the mode deliver, or use Verifier.";
 
@@ -46,6 +50,7 @@ export class Receiver {
   #verifier;
   #client;
   #log;
+  #stepStore;
 
   /**
    * @param {Handler} handler
@@ -61,6 +66,7 @@ export class Receiver {
     this.#verifier = new Verifier({ secrets, jwks });
     this.#client = client;
     this.#log = escapeLog(log);
+    this.#stepStore = new CallbackStepStore(() => this.#getClient(), this.#log);
   }
 
   // These two are fields, so that they can be passed to a server without bind().
@@ -114,6 +120,11 @@ export class Receiver {
     return remaining === null ? { status: 202 } : this.#buildResponse(delivery, remaining);
   }
 
+  #getClient() {
+    this.#client ??= new Client();
+    return this.#client;
+  }
+
   /** Log why a request is refused, and return a response that does not reveal the reason. */
   #refuse(status, reason) {
     this.#log.warn(`Refused a request to the callback: ${reason}`);
@@ -139,10 +150,7 @@ export class Receiver {
       delivery.stop("timeout");
     }, delivery.leaseRemainingMs);
     try {
-      const result = await platform.handlerContext.run(delivery, () => this.#handler(delivery));
-      return settle.outcomeOfResult(delivery, result, this.#log);
-    } catch (error) {
-      return settle.outcomeOfError(delivery, error, this.#log, this.#options.outageErrors);
+      return await runHandler(this.#handler, delivery, this.#stepStore, this.#options.outageErrors);
     } finally {
       clearTimeout(timer);
     }
@@ -159,8 +167,7 @@ export class Receiver {
     const settlement = settle.leaseOutcome(outcome);
     if (settlement.outage) settlement.delaySeconds ??= FIRST_WAIT_SECONDS; // A turn does not slow the callback.
     try {
-      this.#client ??= new Client();
-      const client = limitWaits(this.#client, delivery);
+      const client = limitWaits(this.#getClient(), delivery);
       if (progress !== null) await client.renew(event.event_id, generation, { progress });
       await settle.settleOnce(client, delivery, outcome, this.#log);
       return null;
@@ -174,10 +181,7 @@ export class Receiver {
       // Members can read an outage, so only the log has the details.
       this.#log.warn(`Settling failed event_id=${event.event_id} error=${error.message}`);
       if (hasLeaseEnded(error)) return null;
-      return settle.buildOutageRelease(
-        `The handler returned ${name}, which needs the credentials of the callback's agent. Set RESTANTE_URL, ` +
-          "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET for the receiver, or pass { client } to Receiver.",
-      );
+      return settle.buildOutageRelease(`The handler returned ${name}, which ${NEEDS_CREDENTIALS}`);
     }
   }
 
@@ -196,6 +200,101 @@ export class Receiver {
     const { delay_seconds: seconds, ...others } = fields;
     if (seconds) headers["retry-after"] = String(Math.ceil(seconds));
     return { status: 503, headers, body: stringifyJson(others) };
+  }
+}
+
+/**
+ * Saves the steps of a receiver's handlers. A problem with the credentials or the API is an outage.
+ * @implements {StepStore}
+ */
+class CallbackStepStore {
+  #getClient;
+  /** @type {WeakMap<Delivery, Promise<void>>} */
+  #checks = new WeakMap();
+
+  /**
+   * @param {() => any} getClient
+   * @param {Log} log
+   */
+  constructor(getClient, log) {
+    this.#getClient = getClient;
+    this.log = log;
+  }
+
+  /** @param {Delivery} delivery */
+  async prepare(delivery) {
+    if (!this.#checks.has(delivery)) this.#checks.set(delivery, this.#checkAccess(delivery));
+    await this.#checks.get(delivery).catch((error) => {
+      this.#checks.delete(delivery);
+      throw this.#toOutage(delivery, error);
+    });
+    if (delivery.leaseRemainingMs === 0) delivery.stop("timeout"); // A blocked event loop delays the timer.
+  }
+
+  /**
+   * @param {Delivery} delivery
+   * @param {FinishedStep} step
+   */
+  async save(delivery, step) {
+    while (!delivery.stepRunner.isClosed) {
+      const client = limitWaits(this.#getClient(), delivery);
+      try {
+        await sendStep(client, delivery, step);
+        return true;
+      } catch (error) {
+        if (errors.isContentError(error)) throw error;
+        if (error instanceof errors.StaleClaim) {
+          delivery.stop("lease_lost");
+          break;
+        }
+        const delay = retryDelay(client.core.random, error.retryAfterSeconds || null, 0.1, 1);
+        const hasTime = delivery.leaseRemainingMs / 1000 > delay + API_ATTEMPTS + RESPONSE_SECONDS;
+        if (!hasTime || !errors.isTransientError(error)) throw this.#toOutage(delivery, error);
+        await client.core.clock.sleep(delay);
+      }
+    }
+    return false;
+  }
+
+  /**
+   * Wait for half of the remaining time at most, so that the response is not late.
+   * @param {Delivery} delivery
+   * @param {Promise<unknown>} finished
+   */
+  async waitForSteps(delivery, finished) {
+    const controller = new AbortController();
+    finished.then(() => controller.abort());
+    await systemClock.sleep(delivery.leaseRemainingMs / 2000, controller.signal);
+  }
+
+  /**
+   * Throw unless the client could save a step. The request changes nothing, because no lease has generation 0. The
+   * server answers it with StaleClaim only for the event's own agent.
+   * @param {Delivery} delivery
+   */
+  async #checkAccess(delivery) {
+    const client = limitWaits(this.#getClient(), delivery);
+    try {
+      await client.renew(delivery.event.event_id, 0, { step: { name: "check", result: null } });
+    } catch (error) {
+      if (!(error instanceof errors.StaleClaim)) throw error;
+      if (error.reason !== "never_claimed" || error.currentGeneration > delivery.generation)
+        delivery.stop("lease_lost");
+    }
+  }
+
+  /**
+   * @param {Delivery} delivery
+   * @param {SdkError} error
+   */
+  #toOutage(delivery, error) {
+    if (errors.isTransientError(error)) {
+      return new settle.Outage(`The receiver could not reach the API for a step: ${error}`, error.retryAfterSeconds);
+    }
+    if (lacksSteps(error)) return new settle.Outage("The server is too old to save steps. Upgrade the server.");
+    // Members can read an outage, so only the log has the details.
+    this.log.warn(`Steps cannot be saved event_id=${delivery.event.event_id} error=${error.message}`);
+    return new settle.Outage(`The handler called step(), which ${NEEDS_CREDENTIALS}`);
   }
 }
 

@@ -410,9 +410,10 @@ export class Settler {
    * The attempt counts, so that an event that crashes its worker ends in quarantine.
    * @param {Client} client
    * @param {ClaimedEvent} event
+   * @param {string} consumer
    */
-  async settleAbandoned(client, event) {
-    const { state, consumer } = this.#worker;
+  async settleAbandoned(client, event, consumer) {
+    const { state } = this.#worker;
     const finished = await state.find(event.event_id);
     const outcome = finished
       ? new Ack(finished.result)

@@ -10,6 +10,8 @@ import { platform } from "./platform.js";
 
 export const MAX_FINISHED_EVENTS = 10_000;
 export const MAX_CONSUMERS = 256;
+/** The server accepts consumer names of up to 128 characters. */
+const MAX_HOST_LENGTH = 64;
 /** Results with more than LARGE_RESULT_LENGTH characters of JSON share a budget of LARGE_RESULTS_BUDGET characters. */
 const LARGE_RESULT_LENGTH = 8 * 1024;
 export const LARGE_RESULTS_BUDGET = 64 * 1024 * 1024;
@@ -27,6 +29,16 @@ export const isAhead = (current, next) =>
 
 /** Return the slots to try for a consumer: the requested name, or else the numbers below MAX_CONSUMERS. */
 export const consumerSlots = (name) => (name === undefined ? [...Array(MAX_CONSUMERS).keys()] : [name]);
+
+/** Return a default consumer name with the host's name before it, so that an operator can tell the machine. */
+export function addHostName(name) {
+  try {
+    const host = platform.hostName().replace(/[^\p{L}\p{N}._]+/gu, "-");
+    return host ? `${[...host].slice(0, MAX_HOST_LENGTH).join("")}-${name}` : name;
+  } catch {
+    return name; // A sandbox, such as Deno's, can deny access to the host name.
+  }
+}
 
 export const noFreeConsumerError = (name) =>
   new ConfigurationError(
@@ -159,7 +171,7 @@ export class MemoryState {
 
   /** Reserve a consumer name until free() is called. */
   async consumer(name) {
-    return { name: name ?? `js-${platform.crypto.randomUUID()}`, free: () => {} };
+    return { name: name ?? addHostName(`js-${platform.crypto.randomUUID()}`), free: () => {} };
   }
 
   async close() {}

@@ -95,8 +95,28 @@ export interface StateStore {
   position(): Promise<Position | null>;
   move(position: Position): Promise<void>;
   reset(position: Position): Promise<void>;
-  consumer(name?: string): Promise<{ name: string; free(): void | Promise<void> }>;
+  consumer(name?: string): Promise<Reservation>;
   close(): Promise<void>;
+}
+
+/** A consumer name that a worker holds until it calls free(). */
+export interface Reservation {
+  name: string;
+  /** The names that earlier processes in this slot had on hosts with other names. They may still hold leases. */
+  earlierNames?: string[];
+  forgetEarlierNames?(): Promise<void>;
+  free(): void | Promise<void>;
+}
+
+/** Where a StepRunner saves results. */
+export interface StepStore {
+  log: Log;
+  /** Resolve when a step can start, or when the handler must stop. */
+  prepare(delivery: Delivery): Promise<void>;
+  /** Return true once the step is stored, or false if the handler must stop. Throws an ApiError for a refused step. */
+  save(delivery: Delivery, step: wire.FinishedStep): Promise<boolean>;
+  /** After the handler has ended, wait for `finished` for a limited time. */
+  waitForSteps?(delivery: Delivery, finished: Promise<unknown>): Promise<void>;
 }
 
 export interface RequestOptions {

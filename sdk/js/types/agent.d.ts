@@ -53,6 +53,19 @@ export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payl
    * @throws {RangeError} If it is larger than 4 KiB.
    */
   report(progress: string | wire.JsonObject): void;
+  /**
+   * Run `work` once for this event, and return its result after the server has saved it. A later run of the handler
+   * gets the saved result without calling `work`. A crash before the save repeats the step, and an error saves nothing.
+   * @example
+   * const draft = await delivery.step("draft", () => model.write(delivery.payload));
+   * @param name 1 to 100 characters, used once in a run. In a loop, add the index. An event has at most 100 steps.
+   * @param work A plain or async function. Every run gets its result as JSON, so a Date becomes a string.
+   * @throws {ConfigurationError} If the name is invalid or already used, or if the event has too many steps.
+   * @throws {Stopped} If the handler must stop before `work` starts, or if the lease is lost before the save.
+   * @throws {Reject} If the result is not JSON or is too large. The event is rejected unless the handler completes it.
+   * @throws {Outage} In a Receiver that lacks the agent's credentials or cannot reach the server.
+   */
+  step<Value>(name: string, work: () => Value): Promise<Awaited<Value>>;
 }
 
 /** Any value that JSON can represent, including class instances and objects with `toJSON`. */
@@ -183,7 +196,7 @@ export interface AgentOptions {
   leaseSeconds?: number;
   /** Claim only from these projects. Default: every project that the agent may claim from. */
   projects?: string[];
-  /** The name under which leases are held. Default: a unique name that is reused after a restart. */
+  /** The name under which leases are held. Default: the host's name, if any, and an ID that survives a restart. */
   consumer?: string;
   /** How long stop() waits for handlers before it aborts them. Default: 20. */
   drainSeconds?: number;

@@ -250,7 +250,10 @@ export class Client {
     claimGeneration: number,
     options: LeaseOptions<wire.RejectItem>,
   ): Promise<wire.ReleaseResponse>;
-  /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
+  /**
+   * Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim.
+   * With `step`, save a step's result. The lease's end then changes only if you also pass `leaseSeconds`.
+   */
   renew(event: LeasedEvent, options?: RenewOptions): Promise<wire.RenewResponse>;
   renew(eventId: string, claimGeneration: number, options?: RenewOptions): Promise<wire.RenewResponse>;
   /** Open the notification stream, which signals when to claim or read. `silenceSeconds` defaults to 75. */

@@ -52,3 +52,15 @@ makeDelivery(task, { attempt: 2 });
 makeDelivery(task, { answer: "approve" });
 // @ts-expect-error
 await approve(makeDelivery({ text: 5 }));
+
+new Agent(client, async (delivery) => {
+  const count: number = await delivery.step("count", () => 1);
+  const draft: Promise<Task> = delivery.step("draft", async () => task);
+  // @ts-expect-error: A step keeps the type of its result.
+  const text: string = await delivery.step("text", async () => count);
+  // @ts-expect-error: A step takes a function, not its promise.
+  await delivery.step("started", draft);
+  return text;
+});
+makeDelivery(task, { steps: makeDelivery(task, { steps: { count: 1 } }).event.steps });
+await client.renew(claim[0], { step: { name: "count", result: null } });

@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { Ask, AttemptFailed, Outage, parseJson, Reject, Release, stringifyJson, Turn } from "restante-agent";
 import { Receiver } from "restante-agent/callbacks";
 
-import { createFixture, networkFailure, ok, recordingLog, requestBodies } from "./support.mjs";
+import { createFixture, networkFailure, ok, problem, recordingLog, requestBodies } from "./support.mjs";
 
 const EVENT = { event_id: "evt_1", project: "demo", type: "task", payload: {}, attempts: 1, claim_generation: 1 };
 const NOW = Math.floor(Date.now() / 1000);
@@ -129,7 +129,7 @@ test("a refusal is explained only in the log, and a retry in the same second is 
     [{}, 401, /replay/],
     [{ body: "{}" }, 401, /any secret/],
     [{ body: null }, 401, /not a JSON object/],
-    [{ body: new Uint8Array(2 ** 24 + 1) }, 413, /too large/],
+    [{ body: new Uint8Array(33 * 2 ** 20 + 1) }, 413, /too large/],
   ]) {
     const { status, body } = await post(receiver, { ...sign(), ...change });
     assert.deepEqual([status, body], [expected, ""]);
@@ -151,6 +151,74 @@ test("an Ask or a Turn is an outage without credentials or without the API", asy
     assert.match((await deliver(handler)).body.outage.reason, /Set RESTANTE_URL/);
     assert.match((await deliver(handler, { client })).body.outage.reason, /could not send/);
   }
+});
+
+/** Return a fixture with a claimed event, and a function that posts that event to a receiver with credentials. */
+async function createCallback() {
+  const fixture = createFixture();
+  const row = fixture.inbox.row(fixture.inbox.publish());
+  const [event] = await fixture.client.claim({ leaseSeconds: 600 });
+  const send = (handler, timeout) =>
+    post(createReceiver(handler, { client: fixture.client }), sign(event, timeout, Math.floor(Date.now() / 1000)));
+  return { ...fixture, row, send };
+}
+
+test("steps are saved despite a lost response, and leave the callback's lease as it is", async () => {
+  const { inbox, row, send } = await createCallback();
+  let losses = 5;
+  inbox.after = (_request, reply) => (row.event.steps && losses-- > 0 ? networkFailure() : reply);
+  const { body } = await send(({ step }) => Promise.all([step("a", () => 1), step("b", () => 2)]));
+  assert.deepEqual([body.result, row.event.steps], [[1, 2], { a: 1, b: 2 }]);
+  assert.ok(requestBodies(inbox, "renew").every((renewal) => renewal.step && !renewal.lease_seconds));
+});
+
+test("a step that could not be saved does not run, and is an outage", async () => {
+  const handler = ({ step }) => step("a", assert.fail);
+  assert.match((await deliver(handler)).body.outage.reason, /Set RESTANTE_URL/);
+  const unknownField = { pointer: "/step", detail: "is not a known field. Check its spelling or remove it." };
+  for (const [respond, reason] of [
+    [() => problem(401, "unauthenticated"), /Set RESTANTE_URL/],
+    [() => problem(404, "not-found"), /Set RESTANTE_URL/],
+    [() => problem(422, "validation-error", { errors: [unknownField] }), /Upgrade the server/],
+    [networkFailure, /could not/],
+  ]) {
+    const { inbox, send } = await createCallback();
+    inbox.before = ({ path }) => (path.endsWith("/renew") ? respond() : null);
+    assert.match((await send(handler)).body.outage.reason, reason);
+  }
+});
+
+test("a save that fails until shortly before the timeout is an outage", async () => {
+  const { inbox, send } = await createCallback();
+  const { body } = await send(({ step }) => step("a", () => void (inbox.before = networkFailure)), 4);
+  assert.match(body.outage.reason, /could not/);
+});
+
+test("a lost lease or a cancellation stops a receiver's handler before its next step", async () => {
+  for (const [change, status] of [
+    [{ generation: 2 }, 504],
+    [{ cancel: true }, 409],
+  ]) {
+    const { row, send } = await createCallback();
+    const response = await send(async ({ step }) => {
+      await step("a", () => void Object.assign(row, change));
+      await step("b", assert.fail);
+    });
+    assert.equal(response.status, status);
+  }
+});
+
+test("a receiver rejects the event if its handler hides a result that cannot be saved", async () => {
+  const { send } = await createCallback();
+  const { body } = await send(({ step }) => step("a", () => NaN).catch(() => new Release()));
+  assert.match(body.reason, /^step_invalid/);
+});
+
+test("a request has room for the largest payload and the largest steps", async () => {
+  const text = "x".repeat(8 * 2 ** 20);
+  const receiver = createReceiver(async ({ step }) => (await step("a", assert.fail)).length);
+  const { body } = await post(receiver, sign({ ...EVENT, payload: { text }, steps: { a: text } }));
+  assert.equal(body.result, text.length);
 });
 
 test("requests are refused while the secret is missing", async (t) => {

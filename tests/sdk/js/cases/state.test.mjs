@@ -4,15 +4,16 @@ import { once } from "node:events";
 import fs from "node:fs";
 import { appendFile, mkdir, mkdtemp, readFile, rm, stat, writeFile } from "node:fs/promises";
 import { syncBuiltinESMExports } from "node:module";
-import { tmpdir } from "node:os";
+import { hostname, tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { Worker } from "node:worker_threads";
 
 import { ConfigurationError } from "restante-agent";
 
-import { importLib } from "./support.mjs";
+import { AGENT, createFixture, importLib, networkFailure, runUntilEmpty } from "./support.mjs";
 
+const { platform } = await importLib("platform");
 const { MemoryState } = await importLib("state");
 const { FileState, stateDirectory } = await importLib("node_state");
 
@@ -126,6 +127,50 @@ test("a consumer name is exclusive, and is reused after its process dies", async
   const successor = await state.consumer();
   assert.match(successor.name, /-2$/);
   for (const consumer of [second, again, named, successor]) await consumer.free();
+  await state.close();
+});
+
+test("a default consumer name starts with the host's name, cleaned and cut", async (t) => {
+  assert.equal(platform.hostName(), hostname());
+  const state = await FileState.open(newLocation());
+  for (const [host, pattern] of [
+    ["ana.local", /^ana\.local-[\w-]+$/],
+    [`a\n b${"c".repeat(200)}`, /^a-bc{61}-[\w-]{1,63}$/],
+    ["", /^(js-|[0-9a-f]{12}-0$)/],
+  ]) {
+    t.mock.method(platform, "hostName", () => host);
+    for (const store of [state, new MemoryState()]) {
+      const [unnamed, named] = [await store.consumer(), await store.consumer("mine")];
+      assert.match(unnamed.name, pattern);
+      assert.equal(named.name, "mine");
+      for (const consumer of [unnamed, named]) await consumer.free();
+    }
+  }
+  await state.close();
+});
+
+test("a worker recovers the leases of its earlier names, and only then forgets those names", async (t) => {
+  const location = newLocation({ agentId: AGENT });
+  await mkdir(stateDirectory(location), { recursive: true });
+  await writeFile(join(stateDirectory(location), "installation"), "abc"); // An older SDK has left only this.
+  const state = await FileState.open(location);
+  const fixture = createFixture({ state });
+  const { client, inbox } = fixture;
+  const startOn = (host) => {
+    t.mock.method(platform, "hostName", () => host);
+    inbox.requests.length = 0;
+    return runUntilEmpty(fixture, () => {});
+  };
+  for (const consumer of ["abc-0", "first-abc-0", "second-abc-0"]) {
+    inbox.publish();
+    await client.claim({ consumer, leaseSeconds: 3600 });
+  }
+  inbox.before = networkFailure;
+  for (const host of ["first", "second"]) await assert.rejects(startOn(host));
+  inbox.before = () => null;
+  assert.equal((await startOn("third")).summary.acked, 3);
+  await startOn("third");
+  assert.equal(inbox.count("/claims"), 1);
   await state.close();
 });
 

@@ -236,14 +236,17 @@ export class FakeInbox {
     if (row.status === "completed" && operation === "ack" && isCurrent)
       return ok({ event_id: eventId, status: "completed" });
     if (row.status !== "claimed" || !isCurrent) {
-      const reason = { pending: row.endedAs, claimed: "reclaimed" }[row.status] ?? row.status;
+      const claimed = body.claim_generation ? "reclaimed" : "never_claimed";
+      const reason = { pending: row.endedAs, claimed }[row.status] ?? row.status;
       return problem(409, "stale-claim", { reason, current_generation: row.generation });
     }
     row.effects.push(operation);
     if (operation === "renew") {
-      row.deadline = this.clock.now() + body.lease_seconds;
+      const seconds = body.lease_seconds ?? row.deadline - this.clock.now();
+      row.deadline = this.clock.now() + seconds;
       row.progress = body.progress ?? row.progress;
-      return ok({ lease_remaining_ms: body.lease_seconds * 1000, cancel_requested: Boolean(row.cancel) });
+      if (body.step) row.event.steps = { [body.step.name]: body.step.result, ...row.event.steps };
+      return ok({ lease_remaining_ms: seconds * 1000, cancel_requested: Boolean(row.cancel) });
     }
     const status = { ack: "completed", reject: "quarantined", release: "pending" }[operation];
     Object.assign(row, { status, result: body.result, error: body.error, reason: body.reason, endedAs: "released" });
