@@ -346,7 +346,7 @@ def test_receiver_saves_steps_with_its_agents_credentials(
 
 @pytest.mark.parametrize("has_other_credentials", [False, True])
 def test_receiver_without_its_agents_credentials_runs_no_step(
-    server: CallbackServer, agent: Agent, has_other_credentials: bool
+    server: CallbackServer, agent: Agent, *, has_other_credentials: bool
 ) -> None:
     start_receiver(server, agent, server.agent() if has_other_credentials else None)
     event_id = agent.publish()
