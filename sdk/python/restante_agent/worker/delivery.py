@@ -169,7 +169,7 @@ class Delivery:
 
         Args:
             name: From 1 to 100 characters, and unique in a run. An event can have 100 steps.
-            function: Takes no arguments. In async code, it may be async or return an awaitable. If
+            function: Takes no arguments. In async code, it may be async or return a coroutine. If
                 it raises an exception, nothing is saved, and the name can be used again.
 
         Returns:
