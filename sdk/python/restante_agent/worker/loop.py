@@ -167,7 +167,9 @@ class Worker:
         )
         self._settler = Settler(client, state, journal, self._renewer, runtime.run_io)
         self._fetcher = Fetcher(client, state, journal, self._settler, consumer, config)
-        self._step_saver = StepSaver(client, state, self._renewer, runtime)
+        self._step_saver = StepSaver(
+            client, state, self._renewer, runtime.start, runtime.call_from_anywhere
+        )
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()
         self._busy_slots = 0

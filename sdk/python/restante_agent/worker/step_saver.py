@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from restante_agent import errors
 from restante_agent._internal.logs import log
@@ -16,18 +15,21 @@ from restante_agent.worker.settlement_queue import choose_retry_delay
 from restante_agent.worker.state import WorkerState
 from restante_agent.worker.steps import Job
 
-if TYPE_CHECKING:
-    from restante_agent.worker.loop import Runtime
-
 
 class StepSaver:
     """The `StepStore` of a worker. It retries until the lease is lost or the worker is closed."""
 
     def __init__(
-        self, client: AsyncApi, state: WorkerState, renewer: LeaseRenewer, runtime: Runtime
+        self,
+        client: AsyncApi,
+        state: WorkerState,
+        renewer: LeaseRenewer,
+        start: Callable[[Job], None],
+        call_from_anywhere: Callable[[Callable[[], None]], None],
     ) -> None:
         self._client = client.with_options(max_retries=0)
-        self._state, self._renewer, self._runtime = state, renewer, runtime
+        self._state, self._renewer = state, renewer
+        self._start, self._call_from_anywhere = start, call_from_anywhere
 
     def is_ready(self, delivery: WorkerDelivery) -> bool:
         return delivery.lease_remaining_ms > 0
@@ -48,12 +50,12 @@ class StepSaver:
             if self._state.closed:
                 run_blocking(job())  # It only raises `Stopped`.
             else:
-                self._runtime.start(job)
+                self._start(job)
 
         if self._state.closed:  # The event loop may be gone.
             start_job()
         else:
-            self._runtime.call_from_anywhere(start_job)
+            self._call_from_anywhere(start_job)
 
     async def _send(self, delivery: WorkerDelivery, step: Step, failures: int) -> bool:
         """Try to save a step. After a failure, wait until a retry is due, and return False."""

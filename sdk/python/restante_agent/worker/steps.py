@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import Future
 from functools import partial
 from threading import Lock
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
 import anyio
 
@@ -21,11 +21,8 @@ from restante_agent._internal.checks import is_async_function
 from restante_agent._internal.event_loops import is_in_task, wait_until_done
 from restante_agent._internal.logs import log
 from restante_agent.client import run_blocking
-from restante_agent.types import Step, StopReason
+from restante_agent.types import ClaimedEvent, Step, StopReason
 from restante_agent.types.outcomes import Reject
-
-if TYPE_CHECKING:
-    from restante_agent.worker.delivery import Delivery
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 
@@ -36,6 +33,14 @@ _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _INVALID_TYPE = re.compile(r" has type (\w+), which JSON cannot represent;[^;]*$")
 _STORE_ELSEWHERE = "Return less, or store the result elsewhere and return its URL."
 _RETURN_JSON = "Return dicts, lists, strings, finite numbers, dataclasses or Pydantic models."
+
+
+class StepDelivery(Protocol):
+    """The part of a `Delivery` that its steps use."""
+
+    event: ClaimedEvent
+
+    def raise_if_stopped(self) -> None: ...
 
 
 class StepStore(Protocol):
@@ -62,7 +67,7 @@ class Steps:
 
     """
 
-    def __init__(self, delivery: Delivery, store: StepStore) -> None:
+    def __init__(self, delivery: StepDelivery, store: StepStore) -> None:
         self._delivery, self._store, self._lock = delivery, store, Lock()
         self._used: set[str] = set()
         self._running_functions = 0
@@ -232,13 +237,13 @@ class MemoryStepStore:
     def __init__(self, saved: Mapping[str, Any]) -> None:
         self.saved, self._lock = dict(saved), Lock()
 
-    def is_ready(self, delivery: Delivery) -> bool:
+    def is_ready(self, delivery: StepDelivery) -> bool:
         return True
 
-    async def prepare(self, delivery: Delivery) -> None:
+    async def prepare(self, delivery: StepDelivery) -> None:
         pass
 
-    async def save(self, delivery: Delivery, step: Step) -> None:
+    async def save(self, delivery: StepDelivery, step: Step) -> None:
         with self._lock:
             results = [*self.saved.values(), step["result"]]
             if sum(len(_json.dumps(result)) for result in results) > DEFAULT_LIMIT_BYTES:
