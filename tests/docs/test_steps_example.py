@@ -58,15 +58,14 @@ def test_example_survives_a_kill_at_each_point(model: LocalModel, tmp_path: Path
         change(administrator(world, TENANT), inbox, answered_by=[member.email])
 
         def run(killed_at: str) -> list[str]:
-            """Run a worker on a new machine. Return the first word of each request to the model."""
-            world.pass_time(61)  # The lease of the previous worker expires.
+            """Start the worker. Return the first word of each request to the model."""
             variables = {
                 "PYTHONPATH": os.pathsep.join([str(ROOT / "sdk/python"), str(ROOT)]),
                 "OPENAI_BASE_URL": f"{model.url}/v1",
                 "RESTANTE_URL": server.served.url,
                 "RESTANTE_CLIENT_ID": agent.id,
                 "RESTANTE_CLIENT_SECRET": agent.secret,
-                "RESTANTE_STATE_DIR": str(tmp_path / os.urandom(8).hex()),
+                "RESTANTE_STATE_DIR": str(tmp_path / "state"),
             }
             argv = [python, "-c", RUN_UNTIL_KILLED, killed_at]
             done = subprocess.run(argv, env=variables, capture_output=True, text=True, check=False)

@@ -103,6 +103,8 @@ NO_RESPONSE = Failure(
     "callback_no_response",
     "The callback endpoint sent no valid response, or its proxy stopped waiting for one.",
 )
+CONSUMER_LOST_CODE = "consumer_lost"
+"""The code with which a restarted worker fails the events that it held when it crashed."""
 ABANDONED_BY = "callback:unanswered"
 """The consumer of a lease that a callback has given up. It expires with `NO_RESPONSE`."""
 

@@ -23,7 +23,7 @@ from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS
-from restante.inbox.events.failures import NO_RESPONSE
+from restante.inbox.events.failures import CONSUMER_LOST_CODE, NO_RESPONSE
 from restante.inbox.events.timeline import TimelineKind
 from restante.lifecycle import EventRow
 from restante.models.inbox import EventHistory, LeaseLapse
@@ -37,7 +37,7 @@ MAX_RETURNED_ATTEMPTS = 1_000
 
 Two closed laptops that each wake every half hour take an event from each other 672 times a week.
 """
-CRASH_CODES = ("consumer_lost", NO_RESPONSE.code, "callback_502")
+CRASH_CODES = (CONSUMER_LOST_CODE, NO_RESPONSE.code, "callback_502")
 """The errors of a restarted worker, a callback's lost connection, and a proxy in front of that."""
 _NO_CLAIM = bytes(16)
 

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.projects import load_project
 from restante.context import context
 from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.failures import CONSUMER_LOST_CODE, Failure
 from restante.lifecycle import LockedEvent, Trigger
 from restante.permissions.principal import CachedProject
 from restante.storage.transaction import TransactionLocal
@@ -23,7 +24,7 @@ DEFAULT_DELAYS_SECONDS = (5, 50, 8 * 60, 60 * 60)
 """The delay after each release with an error. The last one also follows all later attempts."""
 DEFAULT_JITTER = 0.2
 SHORT_BACKOFF = (5.0, 900.0)
-"""The default for expired leases and assignments, where another consumer or agent can take over."""
+"""The default for expired leases, crashes and assignments, where another worker can take over."""
 
 _PROJECTS: TransactionLocal[dict[bytes, CachedProject]] = TransactionLocal()
 
@@ -56,12 +57,13 @@ def load_policy(session: Session, project_id: bytes) -> RetryPolicy:
     return choose_policy(session, projects[project_id])
 
 
-def choose_delay(event: LockedEvent, trigger: Trigger) -> timedelta:
+def choose_delay(event: LockedEvent, trigger: Trigger, failure: Failure) -> timedelta:
     """Return the random delay that follows an event's failed attempt."""
     backoff = EventOptions.load(event.options).backoff
     earlier_failures = max(event.attempts - 1, 0)
     chance = random.random()  # noqa: S311 - Jitter is not a secret.
-    if backoff is None and trigger is Trigger.FAIL and not event.is_assignment:
+    has_handler_failed = trigger is Trigger.FAIL and failure.code != CONSUMER_LOST_CODE
+    if backoff is None and has_handler_failed and not event.is_assignment:
         longest = DEFAULT_DELAYS_SECONDS[min(earlier_failures, len(DEFAULT_DELAYS_SECONDS) - 1)]
         return timedelta(seconds=longest * (1 - DEFAULT_JITTER * (1 - chance)))
     base, maximum = backoff or SHORT_BACKOFF

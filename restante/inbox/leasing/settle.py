@@ -336,7 +336,7 @@ def _decide(
     not_before = None if delay is None else now + timedelta(seconds=delay)
     if error is not None:
         if shortest := timedelta(seconds=settlement.min_delay_seconds):
-            not_before = now + max(choose_delay(row, Trigger.FAIL), shortest)
+            not_before = now + max(choose_delay(row, Trigger.FAIL, error), shortest)
         change = transitions.decide(
             row, Trigger.FAIL, now, not_before=not_before, failure=error, note=error.code
         )

@@ -146,7 +146,7 @@ def decide(
     """
     if failure is not None and not_before is None:
         failed_at = min(now, not_null(row.due_at))
-        not_before = failed_at + choose_delay(row, trigger)
+        not_before = failed_at + choose_delay(row, trigger, failure)
     step = lifecycle.next_state(row, trigger, now, not_before=not_before, max_releases=max_releases)
     if step is None:
         return None

@@ -785,7 +785,7 @@ class Fetcher {
     const { reservation, settler } = this.#worker;
     for (const consumer of [...(reservation.earlierNames ?? []), reservation.name]) {
       const { events } = await this.#client.leases.list({ consumer });
-      for (const event of events) await settler.settleAbandoned(this.#client, event, consumer);
+      for (const event of events) await settler.settleAbandoned(this.#client, event);
       await this.#client.leases.releaseAll({ consumer }); // That process will not resume its expired leases.
     }
     if (reservation.earlierNames?.length) await reservation.forgetEarlierNames();

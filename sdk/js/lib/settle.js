@@ -410,14 +410,13 @@ export class Settler {
    * The attempt counts, so that an event that crashes its worker ends in quarantine.
    * @param {Client} client
    * @param {ClaimedEvent} event
-   * @param {string} consumer
    */
-  async settleAbandoned(client, event, consumer) {
+  async settleAbandoned(client, event) {
     const { state } = this.#worker;
     const finished = await state.find(event.event_id);
     const outcome = finished
       ? new Ack(finished.result)
-      : failAttempt("consumer_lost", `The consumer ${consumer} exited while it held the event.`, "unknown");
+      : failAttempt("consumer_lost", "The consumer exited while it held the event.", "unknown");
     try {
       await sendOutcome(client, { event }, outcome).catch(async (error) => {
         if (!isCausedByResult(outcome, error)) throw error;

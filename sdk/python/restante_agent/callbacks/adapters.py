@@ -10,7 +10,8 @@ from urllib.parse import quote
 
 from restante_agent.callbacks.responses import Response, refuse_request
 
-MAX_BODY_BYTES = 16 * 1024 * 1024
+MAX_BODY_BYTES = 33 * 1024 * 1024
+"""The payload, the steps, the question and the answer can each have up to 8 MiB."""
 _ORIGIN = re.compile(r"^https?://[^/?]*")
 
 AsgiMessage = MutableMapping[str, Any]

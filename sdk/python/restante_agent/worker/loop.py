@@ -652,7 +652,7 @@ class Fetcher:
             completed = self._journal.find(event_id)
             try:
                 if completed is None:
-                    message = f"The consumer {consumer} exited while it held the event."
+                    message = "The consumer exited while it held the event."
                     failure = AttemptFailed(
                         "consumer_lost", message, outcome=FailureOutcome.UNKNOWN
                     )

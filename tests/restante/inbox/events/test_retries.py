@@ -10,6 +10,7 @@ import pytest
 from restante.accounts.projects import change_project, load_projects
 from restante.errors import ValidationFailed
 from restante.inbox.events import retries
+from restante.inbox.events.failures import Failure
 from tests.support.factories import AgentInbox, pass_time, set_rules
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
@@ -28,10 +29,10 @@ def configure(inbox: AgentInbox, **changes: Any) -> None:
     tenant.projects.update(inbox.run(lambda session: load_projects(session, tenant.id)))
 
 
-def fail_until_quarantined(inbox: AgentInbox) -> list[float]:
+def fail_until_quarantined(inbox: AgentInbox, code: str = "boom") -> list[float]:
     """Fail the inbox's only event on every attempt, and return the delays in seconds."""
-    delays = []
-    while (result := inbox.fail(event := inbox.take_one(), delay=None))["status"] == "pending":
+    delays, error = [], Failure(code, "It broke.")
+    while (result := inbox.release(event := inbox.take_one(), error=error))["status"] == "pending":
         failed_at = inbox.read(event.id)["last_error"]["at"]
         retry_at = datetime.fromisoformat(result["not_before"] or failed_at)
         delays.append((retry_at - datetime.fromisoformat(failed_at)).total_seconds())
@@ -64,6 +65,13 @@ def test_shortest_delays(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> 
     assert fail_until_quarantined(inbox) == [4, 40, 384, 2880]
     inbox.publish(backoff=(5.0, 900.0))
     assert fail_until_quarantined(inbox) == [0, 0, 0, 0]
+
+
+def test_crash_that_a_restarted_worker_reports_has_the_delays_of_an_expired_lease(
+    inbox: AgentInbox,
+) -> None:
+    inbox.publish()
+    assert fail_until_quarantined(inbox, "consumer_lost") == [5, 10, 20, 40]
 
 
 def test_delay_after_an_expired_lease_doubles(inbox: AgentInbox) -> None:
