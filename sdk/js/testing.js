@@ -1,6 +1,6 @@
 /** The entry point of restante-agent/testing. testing.d.ts documents it. */
-import { isObject, MAX_DEPTH, toJsonValue } from "./lib/encoding.js";
-import { ConfigurationError } from "./lib/errors.js";
+import { isObject, jsonSize, MAX_DEPTH, toJsonValue } from "./lib/encoding.js";
+import { ConfigurationError, PayloadTooLarge } from "./lib/errors.js";
 import { escapeLog, HANDLER_OPTIONS } from "./lib/handler_options.js";
 import { parseJson, stringifyJson } from "./lib/json.js";
 import { Delivery } from "./lib/leases.js";
@@ -14,8 +14,18 @@ const DECISIONS = ["accept", "edit", "respond", "decline"];
 const STOP_REASONS = ["lease_lost", "lease_expired", "access_denied", "cancel_requested", "shutdown", "timeout"];
 const PERSON = { id: `opr_${"0".repeat(32)}`, email: "person@example.com" };
 const PRODUCER = { kind: "service", id: `svc_${"0".repeat(32)}`, name: "test-producer", signed: false };
-/** The steps stay in `delivery.event.steps`. */
-const STEP_STORE = { log: escapeLog(HANDLER_OPTIONS.log), prepare: async () => {}, save: async () => true };
+const DEFAULT_LIMIT_BYTES = 256 * 1024;
+/** The steps stay in `delivery.event.steps`, within the server's default limit. */
+const STEP_STORE = {
+  log: escapeLog(HANDLER_OPTIONS.log),
+  prepare: async () => {},
+  async save({ event }, { result }) {
+    const sizes = [...Object.values(event.steps ?? {}), result].map((value) => jsonSize(value));
+    if (sizes.reduce((sum, size) => sum + size) <= DEFAULT_LIMIT_BYTES) return true;
+    const fields = { pointer: "/step/result", limit_bytes: DEFAULT_LIMIT_BYTES };
+    throw new PayloadTooLarge(/** @type {any} */ ({ status: 413, slug: "payload-too-large", fields }));
+  },
+};
 
 export function makeDelivery(payload = {}, options = {}) {
   const { question, stop_reason: stopReason, ...fields } = renameFields("The second argument", options);

@@ -478,6 +478,12 @@ export class Worker {
     // The deadline is read again after every change, because fail() and a second stop() move it.
     const remaining = () => this.#stoppedAt + this.options.drainSeconds - this.clock.now();
     while (!isIdle() && remaining() > 0) await this.waitForChange(remaining());
+    if (!isIdle() && !this.#fatalError) {
+      this.log.warn(
+        "Stopping before all events are finished, so their unsaved work will be repeated. To wait longer, " +
+          `increase drainSeconds. count=${this.leases.size}`,
+      );
+    }
     this.leases.stopAll("shutdown");
     this.settler.isGivingUp = true;
     this.notify();

@@ -194,7 +194,7 @@ export class StepRunner {
       if (operationOf(returned)) throw new TypeError("result is an outcome. Throw it, or return it from the handler.");
       result = copyJson(toJsonValue(returned, "result"));
     } catch (error) {
-      throw this.#reject(name, describeInvalid(name), error);
+      throw this.#reject(name, describeInvalid(name, error), error);
     }
     let isStored;
     try {
@@ -240,9 +240,14 @@ function checkName(name) {
   }
 }
 
-const describeInvalid = (name) =>
-  `step_invalid: The result of the step ${quote(name)} is not valid JSON. Return only objects, arrays, strings, ` +
-  "finite numbers, booleans and null. The agent's log has the details.";
+/** Return the reason of the rejection for a result that is not JSON. It omits the keys that `error` names. */
+function describeInvalid(name, error) {
+  const kind = / is (of type \w+|NaN|-?Infinity), which JSON cannot represent\.[^.]+\.$/.exec(error?.message)?.[1];
+  return (
+    `step_invalid: The result of the step ${quote(name)} is not valid JSON${kind ? `, because a value is ${kind}` : ""}. ` +
+    "Return only objects, arrays, strings, finite numbers, booleans and null. The agent's log has the details."
+  );
+}
 
 /**
  * Return the reason of the rejection for a step to which the server responded with `error`.
@@ -265,7 +270,7 @@ function describeRefusal({ name, result }, error) {
   const cause =
     error.slug === PROXY_LIMIT
       ? "A proxy refuses requests of that size."
-      : `All steps of an event together can have ${limit}.`;
+      : `Together with the event's earlier steps, it can have ${limit}.`;
   return (
     `step_too_large: The result of the step ${quote(name)} has ${jsonSize(result)} bytes. ${cause} ` +
     "Return a smaller result, or store it elsewhere and return its URL."

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import anyio.lowlevel
 import pytest
 
-from restante_agent import Reject
+from restante_agent import Ask, Reject
 from restante_agent.errors import Stopped
 from restante_agent.testing import get_saved_steps, make_delivery
 
@@ -103,8 +103,12 @@ def test_stopped_handler_gets_saved_steps_but_starts_no_other() -> None:
 
 @pytest.mark.parametrize(
     ("result", "start"),
-    [({"private": {1}}, "step_invalid"), ("private" * 20_000, "step_too_large")],
-    ids=["set", "large"],
+    [
+        ({"private": {1}}, "step_invalid"),
+        (Ask("approvals", {"text": "private"}), "step_invalid"),
+        ("private" * 20_000, "step_too_large"),
+    ],
+    ids=["set", "outcome", "large"],
 )
 def test_result_that_cannot_be_saved_is_rejected_without_quoting_it(
     result: object, start: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any
 
@@ -35,10 +35,15 @@ def is_in_task() -> bool:
     return False
 
 
-async def wait_until_done(future: Future[None], *, is_async: bool) -> None:
-    """Wait for a future, which a cancellation leaves running. Without `is_async`, this blocks."""
+async def wait_until_done(
+    future: Future[None], *, is_async: bool, timeout_seconds: float | None = None
+) -> None:
+    """Wait for a future, which a timeout or a cancellation leaves running.
+
+    Without `is_async`, this blocks.
+    """
     if future.done() or not is_async:
-        future.exception()
+        wait([future], timeout_seconds)
         return
     done, call_soon = anyio.Event(), get_call_soon()
 
@@ -47,4 +52,5 @@ async def wait_until_done(future: Future[None], *, is_async: bool) -> None:
             call_soon(done.set)
 
     future.add_done_callback(wake)
-    await done.wait()
+    with anyio.move_on_after(timeout_seconds):
+        await done.wait()

@@ -59,6 +59,9 @@ class CallbackStepSaver:
         except errors.RestanteError as error:
             raise _make_outage(delivery, error, f"save the step {step['name']!r}") from None
 
+    def get_grace_seconds(self, delivery: WorkerDelivery) -> float:
+        return delivery.lease_remaining_ms / 2000  # The response must not be late.
+
     def start(self, job: Job) -> None:
         run = copy_context().run
         Thread(target=lambda: run(run_blocking, job()), daemon=True, name="restante").start()

@@ -380,21 +380,24 @@ class TaskRuntime:
     def __init__(self, group: TaskGroup) -> None:
         self._group, self._thread = group, get_ident()
         self._loops: set[anyio.CancelScope] = set()
+        self._are_loops_cancelled = False
         self._call_soon = get_call_soon()
 
     def start(self, job: Job) -> None:
-        # The loops outlive a cancellation of the run, because its shutdown still settles events.
-        scope = anyio.CancelScope(shield=True)
-        self._loops.add(scope)
-
+        # A callback of the event loop can call this, and only a task can create a cancel scope.
         async def run() -> None:
-            with scope:
+            # The loops outlive a cancellation of the run, because its shutdown still settles events.
+            with anyio.CancelScope(shield=True) as scope:
+                self._loops.add(scope)
+                if self._are_loops_cancelled:
+                    scope.cancel()
                 await job()
             self._loops.remove(scope)
 
         self._group.start_soon(run)
 
     def cancel_loops(self) -> None:
+        self._are_loops_cancelled = True
         for scope in self._loops:
             scope.cancel()
 

@@ -269,10 +269,10 @@ class WorkerDelivery(Delivery):
             self._steps.check_awaited()
 
     async def end_steps(self, *, is_async: bool) -> None:
-        """Refuse further steps, and wait until the finished ones are saved."""
+        """Refuse further steps, and wait until those that have started are saved."""
         self._has_ended = True
         if self._steps is not None:
-            await self._steps.wait_for_saves(is_async=is_async)
+            await self._steps.finish(self.on_stop, is_async=is_async)
 
     def on_stop(self, listener: Callable[[StopReason], None]) -> None:
         """Call `listener` once when the handler should stop, or now if it already should."""

@@ -64,6 +64,11 @@ from restante_agent.worker.stream import NotificationListener
 
 Recovery = Callable[[errors.CursorGone, State | None], None]
 
+_DRAIN_ENDED = (
+    "Stopping before all events are finished, so their unsaved work will be repeated. To wait longer,"
+    " increase drain_seconds (--drain). count=%d"
+)
+
 GIVE_UP_SECONDS = 60.0
 """How long a run with `until_empty` waits for the server or the end of an outage by default."""
 MAX_WAITING = 32
@@ -168,7 +173,12 @@ class Worker:
         self._settler = Settler(client, state, journal, self._renewer, runtime.run_io)
         self._fetcher = Fetcher(client, state, journal, self._settler, consumer, config)
         self._step_saver = StepSaver(
-            client, state, self._renewer, runtime.start, runtime.call_from_anywhere
+            client,
+            state,
+            self._renewer,
+            runtime.start,
+            runtime.call_from_anywhere,
+            lease_seconds=config.lease_seconds,
         )
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()
@@ -483,6 +493,8 @@ class Worker:
             with state.changed:
                 running, self._settler.is_giving_up = state.leases.deliveries(), True
                 state.changed.notify_all()
+            if running and state.fatal_error is None:
+                log.warning(_DRAIN_ENDED, len(running))
             for delivery in running:
                 delivery.stop(StopReason.SHUTDOWN)
             deadline = state.clock.monotonic() + STOP_GRACE_SECONDS

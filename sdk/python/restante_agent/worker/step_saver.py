@@ -26,9 +26,11 @@ class StepSaver:
         renewer: LeaseRenewer,
         start: Callable[[Job], None],
         call_from_anywhere: Callable[[Callable[[], None]], None],
+        *,
+        lease_seconds: int,
     ) -> None:
         self._client = client.with_options(max_retries=0)
-        self._state, self._renewer = state, renewer
+        self._state, self._renewer, self._lease_seconds = state, renewer, lease_seconds
         self._start, self._call_from_anywhere = start, call_from_anywhere
 
     def is_ready(self, delivery: WorkerDelivery) -> bool:
@@ -44,6 +46,9 @@ class StepSaver:
             if await self._send(delivery, step, failures):
                 return
             failures += 1
+
+    def get_grace_seconds(self, delivery: WorkerDelivery) -> float:
+        return self._lease_seconds  # The handler may have given up on a function that hangs.
 
     def start(self, job: Job) -> None:
         def start_job() -> None:

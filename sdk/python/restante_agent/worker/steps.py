@@ -22,7 +22,7 @@ from restante_agent._internal.event_loops import is_in_task, wait_until_done
 from restante_agent._internal.logs import log
 from restante_agent.client import run_blocking
 from restante_agent.types import ClaimedEvent, Step, StopReason
-from restante_agent.types.outcomes import Reject
+from restante_agent.types.outcomes import Action, Reject
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 
@@ -32,7 +32,10 @@ DEFAULT_LIMIT_BYTES = 256 * 1024
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _INVALID_TYPE = re.compile(r" has type (\w+), which JSON cannot represent;[^;]*$")
 _STORE_ELSEWHERE = "Return less, or store the result elsewhere and return its URL."
-_RETURN_JSON = "Return dicts, lists, strings, finite numbers, dataclasses or Pydantic models."
+_RETURN_JSON = (
+    "Return dicts, lists, valid Unicode strings, finite numbers, dataclasses or Pydantic models, nested"
+    f" at most {_json.MAX_DEPTH} levels deep. The agent's log has the details."
+)
 
 
 class StepDelivery(Protocol):
@@ -55,6 +58,9 @@ class StepStore(Protocol):
     async def save(self, delivery: Any, step: Step) -> None:
         """Save a step. Raises one of `CONTENT_ERRORS` if it is refused, or else a `HandlerExit`."""
 
+    def get_grace_seconds(self, delivery: Any) -> float:
+        """Return how long a step may go on after its handler has ended."""
+
     def start(self, job: Job) -> None:
         """Run a job that calls `prepare` or `save` in the background. Any thread may call this."""
 
@@ -70,7 +76,8 @@ class Steps:
     def __init__(self, delivery: StepDelivery, store: StepStore) -> None:
         self._delivery, self._store, self._lock = delivery, store, Lock()
         self._used: set[str] = set()
-        self._running_functions = 0
+        self._unfinished = self._running_functions = 0
+        self._all_ended: Future[None] | None = None
         self._pending: set[Future[None]] = set()
         self._coroutines: list[tuple[str, Coroutine[Any, Any, Any]]] = []
         self.rejection: Reject | None = None
@@ -113,8 +120,33 @@ class Steps:
                 f" await delivery.step({name!r}, ...)."
             )
 
-    async def wait_for_saves(self, *, is_async: bool) -> None:
-        """Wait for the saves that the handler has left behind, even during a cancellation."""
+    async def finish(
+        self, on_stop: Callable[[Callable[[Any], None]], None], *, is_async: bool
+    ) -> None:
+        """Give the steps that the handler has left behind time to end, and wait for their saves.
+
+        For example, `asyncio.gather` leaves the other steps running when one of them fails.
+        `on_stop` registers a listener, so that a stop ends the wait for them.
+        """
+        with self._lock:
+            all_ended = self._all_ended = Future() if self._unfinished else None
+        try:
+            if all_ended is not None:
+                on_stop(lambda _: self._stop_waiting())
+                seconds = self._store.get_grace_seconds(self._delivery)
+                await wait_until_done(all_ended, is_async=is_async, timeout_seconds=seconds)
+        finally:
+            await self._wait_for_saves(is_async=is_async)
+
+    def _stop_waiting(self) -> None:
+        """Let `finish` wait for no further function."""
+        with self._lock:
+            all_ended, self._all_ended = self._all_ended, None
+        if all_ended is not None:
+            all_ended.set_result(None)
+
+    async def _wait_for_saves(self, *, is_async: bool) -> None:
+        """Wait until each finished step is saved or cannot be, even during a cancellation."""
         with self._lock:
             pending = list(self._pending)
         for future in pending:
@@ -126,6 +158,16 @@ class Steps:
 
     async def _run(self, name: str, function: Callable[[], Any], *, is_async: bool) -> Any:
         self._reserve(name)
+        try:
+            return await self._run_reserved(name, function, is_async=is_async)
+        finally:
+            with self._lock:
+                self._unfinished -= 1
+                was_last = not self._unfinished
+            if was_last:
+                self._stop_waiting()
+
+    async def _run_reserved(self, name: str, function: Callable[[], Any], *, is_async: bool) -> Any:
         try:
             if name not in self._get_saved():
                 await self._wait_for_lease(is_async=is_async)
@@ -157,6 +199,7 @@ class Steps:
                     " steps. Do more work in each step, or split the work into several events."
                 )
             self._used.add(name)
+            self._unfinished += 1
 
     async def _wait_for_lease(self, *, is_async: bool) -> None:
         delivery = self._delivery
@@ -183,6 +226,11 @@ class Steps:
                 self._running_functions -= 1
 
     def _convert(self, name: str, result: Any) -> Any:
+        if isinstance(result, Action):  # As a dict, it would complete the event if it is returned.
+            raise self._reject(
+                f"step_invalid: The step {name!r} returned {type(result).__name__}, which is an"
+                " outcome and cannot be saved. Return it from the handler, outside the step."
+            )
         try:
             return _json.to_json_value(result, "result")
         except ValueError as error:
@@ -190,7 +238,7 @@ class Steps:
             found = _INVALID_TYPE.search(str(error))
             detail = f", because it has a value of type {found[1]}" if found else ""
             reason = f"step_invalid: The result of the step {name!r} is not JSON{detail}."
-            raise self._reject(f"{reason} {_RETURN_JSON}") from error
+            raise self._reject(f"{reason} {_RETURN_JSON}", error) from error
 
     async def _save(self, step: Step) -> None:
         try:
@@ -198,9 +246,9 @@ class Steps:
         except errors.CONTENT_ERRORS as error:
             raise self._reject(_describe_refusal(step, error)) from error
 
-    def _reject(self, reason: str) -> Reject:
-        event_id = self._delivery.event.event_id
-        log.warning("A step cannot be saved event_id=%s reason=%s", event_id, reason)
+    def _reject(self, reason: str, cause: Exception | None = None) -> Reject:
+        event_id, detail = self._delivery.event.event_id, f" error={cause}" if cause else ""
+        log.warning("A step cannot be saved event_id=%s reason=%s%s", event_id, reason, detail)
         self.rejection = self.rejection or Reject(reason)
         return Reject(reason)
 
@@ -251,6 +299,9 @@ class MemoryStepStore:
                 raise errors.build_api_error(problem, status=413)
             self.saved[step["name"]] = step["result"]
 
+    def get_grace_seconds(self, delivery: StepDelivery) -> float:
+        return 0
+
     def start(self, job: Job) -> None:
         run_blocking(job())
 
@@ -288,7 +339,7 @@ def _describe_refusal(step: Step, error: errors.ApiError) -> str:
         cause = (
             "a proxy refuses a request of that size"
             if error.slug == errors.PROXY_LIMIT
-            else "all steps of an event together must fit into the server's payload limit"
+            else "together with the event's earlier steps, it must fit into the server's payload limit"
             + (f" of {limit} bytes" if limit else " (256 KiB by default)")
         )
         return (

@@ -121,6 +121,21 @@ test("a result that is not JSON keeps its name used, and is not quoted in the re
   );
 });
 
+test("a test delivery applies the server's default limit to all results together", async () => {
+  const { step } = makeDelivery({}, { steps: { earlier: "x".repeat(200_000) } });
+  assert.equal(await step("small", () => 1), 1);
+  const thrown = await step("draft", () => "x".repeat(100_000)).catch((error) => error);
+  assert.match(thrown.reason, /^step_too_large: .*"draft"/);
+});
+
+test("the reason for a result that is not JSON names the type, but no key", async () => {
+  const thrown = await makeDelivery()
+    .step("draft", () => ({ secret: new Map() }))
+    .catch((error) => error);
+  assert.match(thrown.reason, /type Map/);
+  assert.doesNotMatch(thrown.reason, /secret/);
+});
+
 test("each step is saved by one request, without waiting for a timer", async () => {
   const job = createJob();
   await runOnce(job, async ({ step }) => {

@@ -39,7 +39,7 @@ def run_agent(server: FakeServer, handler: Any, path: Path, **options: Any) -> S
             agent = AsyncAgent(client, handler, state_dir=path, **options)
             return await agent.run(until_empty=True)
 
-    return anyio.run(run)
+    return asyncio.run(run())  # Unlike `anyio.run`, this does not tell threads about the loop.
 
 
 @pytest.fixture(params=["blocking", "async"])
@@ -177,7 +177,9 @@ def test_cancellation_in_the_response_prevents_the_next_step(server: FakeServer,
     assert "is_late" not in row.event
 
 
-def test_step_that_ends_during_a_shutdown_is_saved(server: FakeServer, tmp_path: Path) -> None:
+def test_step_that_ends_during_a_shutdown_is_saved(
+    server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     row, started = server.inbox.rows[server.inbox.publish()], Event()
 
     def handle(delivery: Delivery) -> None:
@@ -188,6 +190,7 @@ def test_step_that_ends_during_a_shutdown_is_saved(server: FakeServer, tmp_path:
         assert started.wait(30)
         agent.stop()
     assert (row.event["steps"], row.effects) == ({"a": True}, ["renew", "release"])
+    assert "increase drain_seconds" in caplog.text
 
 
 @pytest.mark.anyio
@@ -230,6 +233,46 @@ def test_shutdown_does_not_wait_forever_for_a_save(
         wait_until(lambda: list_saves(inbox), "the first try")
         agent.stop()
     assert wait_until(lambda: ended, "the handler ends") == [StopReason.SHUTDOWN]
+
+
+def test_step_that_outlives_a_failed_handler_is_saved_first(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    row = server.inbox.rows[server.inbox.publish(max_attempts=1)]
+
+    async def handle(delivery: Delivery) -> None:
+        has_failed = asyncio.Event()
+
+        async def write() -> str:
+            await has_failed.wait()
+            return await asyncio.to_thread(str, "paid for")
+
+        try:
+            await asyncio.gather(delivery.step("slow", write), delivery.step("bad", fail))
+        finally:
+            has_failed.set()
+
+    async def fail() -> None:
+        raise KeyError
+
+    run_agent(server, handle, tmp_path, lease_seconds=HOUR)
+    assert (row.event.get("steps"), row.effects) == ({"slow": "paid for"}, ["renew", "release"])
+
+
+def test_step_that_hangs_does_not_hold_its_event_forever(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    row, started, may_end = server.inbox.rows[server.inbox.publish()], Event(), Event()
+
+    def handle(delivery: Delivery) -> str:
+        pool.submit(delivery.step, "hangs", lambda: started.set() or may_end.wait(120))
+        assert started.wait(30)
+        return "gave up"
+
+    with ThreadPoolExecutor() as pool:
+        run_agent(server, handle, tmp_path, lease_seconds=2)
+        assert (row.result, row.event.get("steps")) == ("gave up", None)
+        may_end.set()
 
 
 def test_no_step_starts_after_its_handler_has_ended(server: FakeServer, tmp_path: Path) -> None:

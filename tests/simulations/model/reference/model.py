@@ -103,6 +103,9 @@ class ReferenceModel(Coordination):
         for event in events:
             event.erased, event.lapses, event.steps = True, {}, {}
             self.cancel_at_once(event)
+        for report in self.events.values():
+            if report.subject in events:  # Its steps can quote the erased event.
+                report.steps = {}
         return self.get_status(self.events[name])
 
     def _find_copies(self, family: str) -> list[ModelEvent]:
