@@ -29,6 +29,8 @@ class EngineMetric(StrEnum):
     ATTEMPT_FAILED = "attempt_failed"  # cause: lease_expired | released | rejected
     QUARANTINED = "quarantined"  # reason
     EXPIRED = "expired"  # An event reached its deadline or the end of its retention.
+    ASKED = "asked"  # An event began to wait for an answer.
+    MISSED_SECONDS = "missed_seconds"  # the wait of an event that expired or was superseded
     DELIVERED_MS = "delivered_ms"  # from available_at to ack or cursor commit
     END_TO_END_SECONDS = "end_to_end_seconds"  # from creation to ack or cursor commit
     COMPLETED_SECONDS = "completed_seconds"  # from first claim to ack

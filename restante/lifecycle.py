@@ -294,6 +294,20 @@ def awaits_answer(event: EventRow) -> bool:
     return event.state == State.DELAYED and event.claim_ended_by == ClaimEnd.ASKED
 
 
+def has_failed(event: EventRow) -> bool:
+    """Return whether the last claim of a pending event ended in a failure."""
+    return event.attempts > 0 and event.claim_ended_by in FAILED_CLAIM_ENDS
+
+
+def find_wait_start(event: EventRow, now: datetime) -> datetime | None:
+    """Return when an event began to wait for its agent, or None if it does not.
+
+    It does not wait for its agent before a time that its sender or handler chose, or before an answer.
+    """
+    since = event.waiting_since or event.available_at
+    return None if since > now or awaits_answer(event) else since
+
+
 def check_transition(before: int, trigger: Trigger, after: State) -> None:
     """Raise ValueError unless `TRANSITIONS` allows a change of state."""
     if before not in TRANSITIONS[trigger].sources or after not in TRANSITIONS[trigger].targets:
@@ -338,8 +352,10 @@ class ClaimEnd(IntEnum):
     LEASE_EXPIRED = 2
     ASKED = 3
     CONSUMER_EXITED = 4  # A release that `restore_lease` can undo.
+    FAILED = 5  # A release with an error, which has used an attempt.
 
 
+FAILED_CLAIM_ENDS = (ClaimEnd.FAILED, ClaimEnd.LEASE_EXPIRED)
 # A dict lookup is five times as fast as calling the enum.
 _STATES = {state.value: state for state in State}
 STALE_REASONS = {

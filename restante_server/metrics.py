@@ -180,6 +180,7 @@ _SYMPTOM_LABELS = {
     Measure.OVERDUE: ("overdue", "false"),
     Measure.OVERDUE_URGENT: ("overdue", "true"),
     Measure.DROPPED: ("dropped", "false"),
+    Measure.REFUSED: ("refused", "true"),
 }
 
 
@@ -208,8 +209,9 @@ class _SampleCollector(Collector):
         yield depth
         symptoms = GaugeMetricFamily(
             "inboxes_with_symptom",
-            "Inboxes whose events are failing, are overdue, or were dropped in the last day. Urgent "
-            "ones need a person, and the others may only have a sleeping agent.",
+            "Inboxes whose events are failing, are overdue, or were dropped in the last day, and "
+            "services whose publishes are refused. Urgent ones need a person, and the others may only "
+            "have a sleeping agent.",
             labels=["symptom", "urgent"],
         )
         for measure, labels in _SYMPTOM_LABELS.items() if self._sample else ():
@@ -268,9 +270,10 @@ class Metrics:
     def observe(self, observations: Sequence[Measurement]) -> None:
         """Count observations from committed operations. This is `EngineContext.on_metrics`."""
         for metric, labels, count, durations, _ in observations:
-            for duration in durations:
-                HISTOGRAMS[metric].observe(duration)
-            if not durations:
+            if metric in HISTOGRAMS:
+                for duration in durations:
+                    HISTOGRAMS[metric].observe(duration)
+            elif metric in COUNTERS:
                 (COUNTERS[metric].labels(*labels) if labels else COUNTERS[metric]).inc(count)
             if metric is EngineMetric.LEASE_EXPIRED:
                 self.expired_leases += count

@@ -81,6 +81,10 @@ class Agent(ResponseModel):
     max_claims_per_hour: int | None = Field(
         description="The number of events that the agent can claim in an hour. Null means no limit."
     )
+    max_wait_seconds: int | None = Field(
+        description="The wait after which the agent's work is overdue, and members are notified. "
+        "Null means that the agent may sleep for three days."
+    )
     created_at: UtcTimestamp
     last_seen_at: UtcTimestamp | None = Field(
         description="When the agent was last active, accurate to about 10 seconds."
@@ -105,6 +109,7 @@ AGENT_EXAMPLE: dict[str, Any] = {
     "max_in_flight": None,
     "max_pending": 5000,
     "max_claims_per_hour": None,
+    "max_wait_seconds": None,
     "created_at": schemas.CREATED_AT,
     "last_seen_at": schemas.LATER,
 }
@@ -211,6 +216,15 @@ class UpdateAgentRequest(RequestModel):
         "and callback deliveries. The hour starts with the first claim. Beyond the limit, claims "
         "return no events, with the reason `throttled`. Null removes the limit.",
     )
+    max_wait_seconds: (
+        Annotated[int, Field(ge=agents.MIN_WAIT_SECONDS, le=agents.MAX_WAIT_SECONDS), JSON_INT]
+        | None
+    ) = Field(
+        default=None,
+        description="The wait after which the agent's work is overdue, from five minutes to 30 days. "
+        "Members are then notified, whether the agent is awake or not. With null, work is overdue "
+        "after an hour, and an absent agent is reported after three days.",
+    )
 
 
 class CreateAgentResponse(ResponseModel):
@@ -302,6 +316,7 @@ def get_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
         "capabilities": {"capabilities": ["build", "test:linux"]},
         "limits": {"max_in_flight": 5, "max_pending": 5000},
         "throttle": {"max_claims_per_hour": 100},
+        "always online": {"max_wait_seconds": 300},
         "A2A": {"a2a": True},
         "answered by the agent itself": {"answered_by": []},
         "restore the default": {"max_pending": None},

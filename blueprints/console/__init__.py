@@ -21,6 +21,7 @@ from blueprints.console.common.json_viewer import read_json, read_json_string, v
 from blueprints.console.common.markdown import render_markdown
 from blueprints.console.tenant import audit
 from restante.inbox.events.error_text import summarize_error
+from restante.reporting.inboxes.reasons import REASON_TEXTS
 from restante.sources.providers import PROVIDERS
 from restante_server.extensions import app_state
 
@@ -75,6 +76,7 @@ def install(app: Flask) -> None:
         datetime_field=filter_bar.format_datetime_field,
     )
     app.jinja_env.globals.update(
+        reason_texts=REASON_TEXTS,
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,
         build_list_url=return_link.build_list_url,

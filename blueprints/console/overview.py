@@ -13,19 +13,21 @@ from blueprints.console.common import current_user, login_required, permission_r
 from blueprints.console.common.history_charts import ChartSet, load_charts
 from blueprints.console.common.layout import load_badges
 from blueprints.console.common.user import is_local_demo
+from restante.accounts.names import display_names
 from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.alerts.alert import TenantState
 from restante.reporting.alerts.attention import limit_alerts, load_alerts
-from restante.reporting.alerts.inbox_rules import explain_rows
+from restante.reporting.alerts.inbox_rules import dismiss_dropped, list_named_inboxes
 from restante.reporting.alerts.rules import MAX_ITEMS
 from restante.reporting.checklist import load_checklist
-from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, load_deepest
+from restante.reporting.inboxes.waiting_work import rank_waiting_work
 from restante.reporting.stats.depths import EMPTY, measure_tenant, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
+from restante.sources.counts import dismiss_refusals
 from restante.storage.clock import database_now
 from restante_server.demo.sample_accounts import is_demo_member
 from restante_server.demo.sample_process import SampleProcess
@@ -33,11 +35,12 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("overview", __name__)
 
-MAX_BACKLOGS = 7
+MAX_WAITING, MAX_WAITING_IN_FULL = 8, 100
+"""The inboxes under "Waiting work", normally and when all are shown."""
 MAX_NAMES, MAX_NAMES_IN_FULL = 3, 50
 """The agents that a row names, normally and when all alerts are shown."""
 MAX_ALERTS = 6
-"""With more rows, the depth chart would not fit on the first screen of a laptop."""
+"""With more rows, "Waiting work" would not start on the first screen of a laptop."""
 
 
 @blueprint.get("/overview")
@@ -55,6 +58,9 @@ def index(session: Session) -> ResponseReturnValue:
     all_alerts = load_alerts(tenant, open_questions=badges["questions"].count)
     alerts = all_alerts if show_all else limit_alerts(all_alerts, MAX_ALERTS)
     name_limit = MAX_NAMES_IN_FULL if show_all else MAX_NAMES
+    limit = MAX_WAITING_IN_FULL if show_all else MAX_WAITING
+    waiting_ids = rank_waiting_work(tenant.inboxes, tenant.backlogs, limit=limit)
+    diagnoses = tenant.diagnose({*waiting_ids, *list_named_inboxes(alerts, per_row=name_limit)})
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),
@@ -63,8 +69,14 @@ def index(session: Session) -> ResponseReturnValue:
         alerts=alerts,
         left_out=len(all_alerts) - len(alerts),
         name_limit=name_limit,
-        explanations=explain_rows(tenant, alerts, per_row=name_limit),
+        diagnoses=diagnoses,
+        waiting=[diagnoses[agent_id] for agent_id in waiting_ids],
+        waiting_count=len(tenant.backlogs),
+        is_healthy=all(backlog.is_healthy(now) for backlog in tenant.backlogs.values()),
         causes=tenant.causes,
+        agent_names=display_names(
+            session, admin.tenant_id, (c.recipient_id for c in tenant.causes)
+        ),
         count_caps={
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
@@ -72,11 +84,29 @@ def index(session: Session) -> ResponseReturnValue:
         },
         figures=_load_figures(tenant, history),
         inbox_count=len(depths),
-        deepest=load_deepest(session, admin.tenant_id, depths, now, limit=MAX_BACKLOGS),
-        inbox_count_cap=INBOX_COUNT_CAP,
         day=timedelta(days=1),
         history=history,
     )
+
+
+@blueprint.post("/overview/expired-events/dismiss")
+@permission_required(Permission.EVENTS_DISCARD)
+def dismiss_expired_events(session: Session) -> ResponseReturnValue:
+    """Dismiss the alert about expired events."""
+    admin = current_user.admin
+    depths = measure_tenant(session, admin.tenant_id)
+    dismiss_dropped(TenantState(session, admin, database_now(session), depths, unroutable=0))
+    flash("Dismissed the alert. It returns if events expire for an hour while none completes.")
+    return redirect(url_for(".index"), 303)
+
+
+@blueprint.post("/overview/refused-deliveries/dismiss")
+@permission_required(Permission.EVENTS_DISCARD)
+def dismiss_refused_deliveries(session: Session) -> ResponseReturnValue:
+    """Dismiss the alert about the deliveries that sources have refused."""
+    dismiss_refusals(session, current_user.admin)
+    flash("Dismissed the alert. It returns if a source refuses every delivery for an hour.")
+    return redirect(url_for(".index"), 303)
 
 
 @blueprint.post("/overview/sample-data")
@@ -109,8 +139,13 @@ def _load_figures(tenant: TenantState, history: ChartSet) -> dict[str, Any]:
         for inbox in tenant.depths
     )
     counts = {status: f"{getattr(depth, status):,}" for status in statuses}
-    queues = [queue for queue in tenant.queues if scope.project_id in (None, queue.project_id)]
-    retries = f"{sum(queue.retries for queue in queues):,}"
-    if any(queue.has_more_retries for queue in queues):
+    queues = [
+        queue
+        for backlog in tenant.backlogs.values()
+        for queue in backlog.retries
+        if scope.project_id in (None, queue.project_id)
+    ]
+    retries = f"{sum(queue.events for queue in queues):,}"
+    if any(queue.is_capped for queue in queues):
         retries += "+"
     return {"counts": counts, "retries": retries, "oldest_at": depth.oldest_at, "hour": hour}

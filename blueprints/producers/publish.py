@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from enum import StrEnum
 from functools import partial
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from flask import Blueprint
 from pydantic import Field, model_validator
@@ -49,10 +50,16 @@ from restante.inbox.state.cancel import cancel
 from restante.lifecycle import CANCEL_REQUESTED
 from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.reporting.inboxes.waits import WaitReason, get_receipt_with_reason
+from restante.reporting.inboxes.waits import WAITING_FOR, get_receipt_with_reason
 from restante.storage.clock import database_now
 from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state
+
+if TYPE_CHECKING:
+    WaitReason = str
+else:
+    WaitReason = StrEnum("WaitReason", [reason.name for reason in WAITING_FOR])
+    WaitReason.__doc__ = "Why a scheduled or pending event waits."
 
 PUBLISH_DESCRIPTION = (
     "The request is atomic: the server stores all of the events or none. It can create up to "
@@ -78,7 +85,7 @@ OUTBOX_PROBE_SUFFIX = b',"outbox_probe":true}'
 
 
 def _record_refusal(call: ApiRequest, error: errors.RestanteError) -> None:
-    """Remember a service's refused publish for its page in the console. This runs no statement."""
+    """Remember a service's refused publish for the console and its alerts. This runs no statement."""
     if (
         call.principal.kind is not PrincipalKind.SERVICE
         or isinstance(error, errors.Unauthenticated | errors.IdempotencyInFlight)
@@ -88,7 +95,9 @@ def _record_refusal(call: ApiRequest, error: errors.RestanteError) -> None:
         return
     header = call.http_request.headers.get("Idempotency-Key", "")
     key = getattr(call.body, "idempotency_key", None) or header
-    app_state().presence.record_refused_publish(call.principal.id, key, str(error))
+    app_state().presence.record_refused_publish(
+        call.principal.id, key, str(error), is_rate_limit=isinstance(error, errors.RateLimited)
+    )
 
 
 PUBLISH_OPTIONS: dict[str, Any] = {

@@ -90,7 +90,7 @@ groups:
           runbook: docs/how-to/respond-to-alerts.md#restanteeventsfailing
       - alert: RestanteEventsOverdue
         expr: max(inboxes_with_symptom{job="restante",symptom="overdue",urgent="true"}) > 0
-        for: 5m
+        for: 0m
         labels: {severity: ticket}
         annotations:
           summary: "Events are overdue."
@@ -104,6 +104,14 @@ groups:
           summary: "Events have expired."
           description: "Inboxes in which events expired in the last day: {{ $value }}. The console's overview names them."
           runbook: docs/how-to/respond-to-alerts.md#restanteeventsdropped
+      - alert: RestantePublishesRefused
+        expr: max(inboxes_with_symptom{job="restante",symptom="refused"}) > 0
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The server refuses a service's events."
+          description: "Services whose publishes keep being refused: {{ $value }}. The console's overview names them and their errors."
+          runbook: docs/how-to/respond-to-alerts.md#restantepublishesrefused
       - alert: RestanteInboxNearlyFull
         expr: max by (agent, agent_name) (inbox_depth_per_agent{job="restante",agent!="rest"}) > 80000
         for: 5m

@@ -20,6 +20,7 @@ tests:
       - {series: 'inboxes_with_symptom{job="restante",symptom="overdue",urgent="false"}', values: "30x60"}
       - {series: 'inboxes_with_symptom{job="restante",symptom="overdue",urgent="true"}', values: "0x60"}
       - {series: 'inboxes_with_symptom{job="restante",symptom="dropped",urgent="false"}', values: "0x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="refused",urgent="true"}', values: "0x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer"}', values: "5000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="rest"}', values: "900000x60"}
       - {series: 'quarantined_total{job="restante",reason="rejected"}', values: "0+0x30 1x30"}
@@ -40,6 +41,7 @@ tests:
       - {eval_time: 50m, alertname: RestanteEventsFailing}
       - {eval_time: 50m, alertname: RestanteEventsOverdue}
       - {eval_time: 50m, alertname: RestanteEventsDropped}
+      - {eval_time: 50m, alertname: RestantePublishesRefused}
       - {eval_time: 50m, alertname: RestanteInboxNearlyFull}
       - {eval_time: 50m, alertname: RestanteQuarantineGrowing}
       - {eval_time: 50m, alertname: RestanteLeasesExpiring}
@@ -81,6 +83,7 @@ tests:
       - {series: 'inboxes_with_symptom{job="restante",symptom="failing",urgent="true",instance="b:8000"}', values: "2x60"}
       - {series: 'inboxes_with_symptom{job="restante",symptom="overdue",urgent="true",instance="a:8000"}', values: "3x60"}
       - {series: 'inboxes_with_symptom{job="restante",symptom="dropped",urgent="false",instance="a:8000"}', values: "4x60"}
+      - {series: 'inboxes_with_symptom{job="restante",symptom="refused",urgent="true",instance="a:8000"}', values: "1x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer",instance="a:8000"}', values: "90000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",agent_name="packer",instance="b:8000"}', values: "90000x60"}
       - {series: 'quarantined_total{job="restante",reason="attempts_exhausted"}', values: "0+2x60"}
@@ -163,6 +166,14 @@ tests:
               summary: "Events have expired."
               description: "Inboxes in which events expired in the last day: 4. The console's overview names them."
               runbook: docs/how-to/respond-to-alerts.md#restanteeventsdropped
+      - eval_time: 50m
+        alertname: RestantePublishesRefused
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations:
+              summary: "The server refuses a service's events."
+              description: "Services whose publishes keep being refused: 1. The console's overview names them and their errors."
+              runbook: docs/how-to/respond-to-alerts.md#restantepublishesrefused
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull
         exp_alerts:

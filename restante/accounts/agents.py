@@ -118,10 +118,12 @@ def _check_description(description: str | None) -> str | None:
 
 MAX_IN_FLIGHT = 1_000_000
 MAX_CLAIMS_PER_HOUR = 1_000_000_000
-_LIMIT_MAXIMUMS = {
-    "max_claims_per_hour": MAX_CLAIMS_PER_HOUR,
-    "max_in_flight": MAX_IN_FLIGHT,
-    "max_pending": MAX_PENDING,
+MIN_WAIT_SECONDS, MAX_WAIT_SECONDS = 300, 30 * 86_400
+_LIMIT_RANGES = {
+    "max_claims_per_hour": (1, MAX_CLAIMS_PER_HOUR),
+    "max_in_flight": (1, MAX_IN_FLIGHT),
+    "max_pending": (1, MAX_PENDING),
+    "max_wait_seconds": (MIN_WAIT_SECONDS, MAX_WAIT_SECONDS),
 }
 
 
@@ -164,9 +166,9 @@ def change_agent(
     nothing is audited.
 
     Args:
-        changes: Any of `description`, `capabilities`, `a2a`, `max_in_flight`, `max_pending` and
-            `max_claims_per_hour`. A limit of None selects the default, which for
-            `max_claims_per_hour` is no limit.
+        changes: Any of `description`, `capabilities`, `a2a`, `max_in_flight`, `max_pending`,
+            `max_claims_per_hour` and `max_wait_seconds`. A limit of None selects the default, which
+            for `max_claims_per_hour` is no limit.
 
     Raises:
         NotFound: The agent does not exist or is removed.
@@ -252,16 +254,16 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
         raise ValidationFailed.at(
             "",
             "must include at least one of description, capabilities, a2a, answered_by, "
-            f"{', '.join(_LIMIT_MAXIMUMS)}",
+            f"{', '.join(_LIMIT_RANGES)}",
         )
     checked = dict(changes)
     _check_description(checked.get("description"))
     if "capabilities" in checked:
         checked["capabilities"] = tuple(check_capabilities(checked["capabilities"]))
-    for name, maximum in _LIMIT_MAXIMUMS.items():
+    for name, (minimum, maximum) in _LIMIT_RANGES.items():
         value = checked.get(name)
-        if value is not None and not 1 <= value <= maximum:
+        if value is not None and not minimum <= value <= maximum:
             raise ValidationFailed.at(
-                f"/{name}", f"must be between 1 and {maximum}, or null for the default"
+                f"/{name}", f"must be between {minimum} and {maximum}, or null for the default"
             )
     return checked

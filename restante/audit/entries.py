@@ -111,6 +111,7 @@ class Action(StrEnum):
     JOB_CONTINUE = "job.continue"
     JOB_DISMISS = "job.dismiss"
     OUTBOX_DISMISS = "outbox.dismiss"
+    ALERT_DISMISS = "alert.dismiss"
     DATABASE_RESTORED = "database.restored"
     DATABASE_COPIED = "database.copied"
 

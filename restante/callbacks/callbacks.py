@@ -9,13 +9,16 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 
-from sqlalchemy import Select, and_, bindparam, select
+from sqlalchemy import Select, and_, bindparam, exists, or_, select
 from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts.admin import AdminCaller
 from restante.errors import CallbackConflict
 from restante.ids import Prefix, parse_id
-from restante.models.callbacks import Callback, CallbackStatus
+from restante.inbox.events.indexes import select_in_states
+from restante.lifecycle import PENDING_STATES
+from restante.models.callbacks import Callback, CallbackStatus, Circuit
+from restante.models.inbox import Inbox, LeaseEntry
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.storage.loading import get_or_raise, select_count, take_turns
@@ -172,7 +175,17 @@ _PENDING = select(Callback.callback_id).where(
 _COUNT_PENDING = select_count(_PENDING.limit(COUNT_CAP + 1))
 
 
-IS_FAILING = and_(Callback.status == CallbackStatus.ACTIVE, Callback.failures > 0)
+_FIRST_PENDING = select_in_states(*PENDING_STATES).where(Inbox.recipient_id == Callback.agent_id)
+IS_FAILING = and_(
+    Callback.status == CallbackStatus.ACTIVE,
+    Callback.failures > 0,
+    or_(
+        Callback.circuit == Circuit.OPEN,
+        _FIRST_PENDING.correlate(Callback).limit(1).scalar_subquery().is_not(None),
+        exists().where(LeaseEntry.recipient_id == Callback.agent_id).correlate(Callback),
+    ),
+)
+"""A paused callback keeps getting challenges. One that is only slowed down fails while it has events."""
 
 
 def list_for_alert(

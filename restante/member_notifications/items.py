@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
@@ -13,7 +12,7 @@ from restante.audit.entries import SERVER
 from restante.coordination.assignment_listing import count_unroutable
 from restante.models.members import Member
 from restante.questions import listing
-from restante.reporting.alerts.alert import TenantState
+from restante.reporting.alerts.alert import Problem, TenantState
 from restante.reporting.alerts.attention import load_alerts
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now
@@ -25,44 +24,25 @@ MAX_REMINDER_LEAD = timedelta(hours=1)
 """A reminder is due in the last quarter of a question's lifetime, but no earlier than this."""
 
 
-class Item(NamedTuple):
-    """A question, reminder or alert. `label` is fixed text, and an administrator chose `name`.
-
-    The other fields are those of an alert's `Problem`.
-    """
-
-    label: str
-    id: str
-    name: str | None
-    is_due: bool = True
-    is_covered: bool = False
-    topic: str | None = None
-
-    @property
-    def key(self) -> str:
-        """The text that identifies the item from one check to the next."""
-        return f"{self.topic or self.label}:{self.id}"
-
-
-def list_question_items(session: Session, member: Member, now: datetime) -> list[Item]:
+def list_question_items(session: Session, member: Member, now: datetime) -> list[Problem]:
     """Return an item for each open question of a member, and another if it expires soon."""
     questions = listing.list_deadlines(session, member, now, limit=MAX_QUESTIONS + 1)
     items = []
     for available_at, event_id, expires_at, name in questions[:MAX_QUESTIONS]:
-        items.append(Item(OPEN, event_id.hex(), name))
+        items.append(Problem(OPEN, event_id.hex(), name=name))
         if expires_at and expires_at - now <= min(
             MAX_REMINDER_LEAD, (expires_at - available_at) / 4
         ):
-            items.append(Item(EXPIRING, event_id.hex(), name))
+            items.append(Problem(EXPIRING, event_id.hex(), name=name))
     if len(questions) > MAX_QUESTIONS:
         # One item stands for all other questions. Its ID changes when a question arrives.
-        items.append(Item(OPEN, str(listing.sum_inbox_heads(session, member)), None))
+        items.append(Problem(OPEN, str(listing.sum_inbox_heads(session, member))))
     return items
 
 
 def list_alert_items(
     session: Session, member: Member, snapshot: DepthSnapshot | None = None
-) -> list[Item]:
+) -> list[Problem]:
     """Return the problems under "Needs attention". They depend only on the tenant and the role."""
     admin = AdminCaller.from_member(member, SERVER, sudo=False)
     depths = (snapshot or DepthSnapshot()).measure_tenant(session, admin.tenant_id)
@@ -70,7 +50,4 @@ def list_alert_items(
     alerts = load_alerts(TenantState(session, admin, now, depths, unroutable, only_due=True))
     problems = dict.fromkeys(problem for alert in alerts for problem in alert.list_problems())
     names = display_names(session, admin.tenant_id, (each.named_id for each in problems))
-    return [
-        Item(p.label, p.id, names.get(p.named_id or ""), p.is_due, p.is_covered, p.topic)
-        for p in problems
-    ]
+    return [each._replace(name=names.get(each.named_id or "")) for each in problems]

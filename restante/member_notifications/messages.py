@@ -16,15 +16,16 @@ from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Purpose
 from restante.ids import Prefix, encode_id
 from restante.member_notifications.channels import ALLOW_HINT, decrypt_destination
-from restante.member_notifications.items import EXPIRING, MAX_QUESTIONS, OPEN, Item
+from restante.member_notifications.items import EXPIRING, MAX_QUESTIONS, OPEN
 from restante.models.members import Member, MemberChannel, MessageFormat
+from restante.reporting.alerts.alert import Problem
 
 log = logging.getLogger("restante.member_notifications")
 
 # These limits keep a message under 4,096 bytes, above which ntfy turns it into an attachment.
 MAX_LINES = 6
 MAX_NAMES = 3
-MAX_NAME_LENGTH = 40
+MAX_NAME_LENGTH = 38
 
 UNREACHABLE = (
     f"The server could not reach the URL. Check its host name and certificate. {ALLOW_HINT}."
@@ -41,7 +42,7 @@ class Message(NamedTuple):
 
 
 def build_message(
-    member: Member, items: Sequence[Item], new_keys: Collection[str], public_url: str
+    member: Member, items: Sequence[Problem], new_keys: Collection[str], public_url: str
 ) -> Message:
     """Describe the new alerts and reminders. If a question is new, count all open questions."""
     new = [item for item in items if item.key in new_keys]
@@ -49,7 +50,7 @@ def build_message(
         label: [item for item in (items if label == OPEN else new) if item.label == label]
         for label in dict.fromkeys(item.label for item in new)
     }
-    alerts = [item for item in new if item.label not in (OPEN, EXPIRING)]
+    alerts = list({item.topic: item for item in new if item.label not in (OPEN, EXPIRING)}.values())
     headlines = [
         f"{_format_count(group)} {singular if len(group) == 1 else plural}"
         for group, singular, plural in (
@@ -125,7 +126,7 @@ def _encode(message: Message, message_format: MessageFormat) -> tuple[dict[str, 
     return {"Content-Type": "application/json"}, orjson.dumps({"text": f"{title}\n{text}\n{link}"})
 
 
-def _describe_group(label: str, group: Sequence[Item]) -> str:
+def _describe_group(label: str, group: Sequence[Problem]) -> str:
     names = sorted({item.name for item in group if item.name})
     listed = ", ".join(map(_shorten, names[:MAX_NAMES]))
     if len(names) > MAX_NAMES:
@@ -135,7 +136,7 @@ def _describe_group(label: str, group: Sequence[Item]) -> str:
     return f"{label}: {listed}" if listed else label
 
 
-def _format_count(items: Sequence[Item]) -> str:
+def _format_count(items: Sequence[Problem]) -> str:
     return f"{MAX_QUESTIONS}+" if len(items) > MAX_QUESTIONS else str(len(items))
 
 

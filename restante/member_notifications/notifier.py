@@ -20,10 +20,11 @@ from restante.auth.rate_limits import limit_attempts
 from restante.egress.client import Egress
 from restante.errors import NotFound
 from restante.member_notifications import channels, messages
-from restante.member_notifications.history import ItemHistory
-from restante.member_notifications.items import Item, list_alert_items, list_question_items
+from restante.member_notifications.history import MessageHistory
+from restante.member_notifications.items import list_alert_items, list_question_items
 from restante.members.accounts import get_member, list_members_where
 from restante.models.members import Member, MemberChannel, Role
+from restante.reporting.alerts.alert import Problem
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.tenant_status import not_suspended
@@ -61,7 +62,7 @@ class MemberNotifier:
         """The sampler keeps this up to date, so that alerts need not count every inbox."""
         self._post = partial(messages.post_message, egress, secret_keys=secret_keys)
         self._public_url = public_url
-        self._alerts: dict[tuple[bytes | None, Role], tuple[datetime, list[Item]]] = {}
+        self._alerts: dict[tuple[bytes | None, Role], tuple[datetime, list[Problem]]] = {}
 
     def list_due(self, limit: int) -> list[Member]:
         """Return the members whose check is most overdue, and drop outdated alerts."""
@@ -125,21 +126,22 @@ class MemberNotifier:
             member, channel, messages.build_test_message(member, self._public_url)
         )
 
-    def _check(self, session: Session, member: Member, alerts: list[Item]) -> Attempt | None:
+    def _check(self, session: Session, member: Member, alerts: list[Problem]) -> Attempt | None:
         channel, now = channels.find_channel(session, member.id, lock=True), database_now(session)
         if channel is None or channel.due_at > now:
             return None
-        items = list_question_items(session, member, now) + alerts
-        history = ItemHistory.parse(channel.history)
-        not_due = {item.key for item in items if not item.is_due}
-        history.cover({item.key for item in items if item.is_covered})
-        is_ready = history.observe({item.key for item in items}, to_unix_time(now), not_due)
+        questions, history = (
+            list_question_items(session, member, now),
+            MessageHistory.parse(channel.history),
+        )
+        is_ready = history.observe(questions, alerts, to_unix_time(now))
         is_ready = is_ready and not get_member(session, member.id).is_locked_out
         channel.history = orjson.dumps(history)
         if not is_ready:
             channel.due_at = now + (QUIET_PERIOD if history.pending else CHECK_INTERVAL)
             return None
         channel.attempted_at, channel.due_at = now, now + channels.ATTEMPT_TIMEOUT
+        items = questions + alerts
         message = messages.build_message(member, items, set(history.pending), self._public_url)
         return Attempt(member, channel, message)
 
@@ -164,8 +166,8 @@ def _record_attempt(session: Session, used: MemberChannel, error: str | None) ->
         return  # The member has changed the URL, or another process has taken over.
     channel.result_at, channel.error = now, error
     if error is None:
-        history = ItemHistory.parse(channel.history)
-        history.mark_reported()
+        history = MessageHistory.parse(channel.history)
+        history.mark_reported(to_unix_time(now))
         channel.history = orjson.dumps(history)
         channel.failures, channel.due_at = 0, now + MESSAGE_INTERVAL
     else:

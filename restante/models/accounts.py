@@ -226,6 +226,8 @@ class Client(Resource):
     """Whether the agent has rows in restante_answerer. Every API request reads this column."""
     answered_by_admins: Mapped[bool] = mapped_column(default=False, server_default="0")
     """Whether those rows follow the admin role (see members/answered_inboxes.py)."""
+    max_wait_seconds: Mapped[int | None]
+    """The wait after which the agent's work is overdue, and members are notified."""
 
     tenant: Mapped[Tenant] = relationship(lazy="raise", viewonly=True)
     presence: Mapped[Presence | None] = relationship(
@@ -244,6 +246,7 @@ class Client(Resource):
         Index(None, "claim_hour_ends_at"),
         # Finds the agents that have their own limit.
         Index(None, "tenant_id", "max_pending"),
+        Index(None, "tenant_id", "max_wait_seconds"),
         # Finds disabled and paused clients.
         Index(None, "tenant_id", "kind", "status", "paused"),
     )

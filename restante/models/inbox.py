@@ -458,6 +458,16 @@ class Presence(Model):
     """A service's last refused publish, with its idempotency key and its error."""
     refused_key: Mapped[str | None] = mapped_column(String(500))
     refused_error: Mapped[str | None] = mapped_column(String(500))
+    refused_minutes: Mapped[int] = mapped_column(SmallInteger, server_default="0")
+    """Bit n is set if a publish was refused n minutes before the minute of refused_at.
+
+    Rate limits set no bit.
+    """
+
+    __table_args__ = (
+        # Finds the services whose publishes are being refused.
+        Index(None, "refused_at"),
+    )
 
 
 class RefusalCause(StrEnum):

@@ -94,7 +94,7 @@ from restante.models.outboxes import OutboxReport
 from restante.models.questions import Answer, Answerer
 from restante.models.schedules import Schedule
 from restante.models.sources import Source, SourceCount, SourceSecret
-from restante.models.stats import ArrivalMark, InboxHistory, Sample, TenantHistory
+from restante.models.stats import ArrivalMark, InboxHistory, InboxProgress, Sample, TenantHistory
 
 
 class PrunedBy(StrEnum):
@@ -267,6 +267,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     ),
     TenantHistory: Policy(_TENANT, PrunedBy.CLEANUP),
     InboxHistory: Policy(_RECIPIENT, PrunedBy.CLEANUP),
+    InboxProgress: Policy(_RECIPIENT, _ONE_PER_AGENT),
     ArrivalMark: Policy(_RECIPIENT, _ONE_PER_AGENT),
     CommitMark: Policy(_NO_TENANT, PrunedBy.CLEANUP),
     DatabaseEpoch: Policy(_NO_TENANT, NotPruned("It has exactly one row.")),

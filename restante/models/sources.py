@@ -202,3 +202,5 @@ class SourceCount(Model):
     last_at: Mapped[datetime | None]
     last_detail: Mapped[str | None] = mapped_column(String(500))
     """The event type of the last delivery, or the error with which it was refused."""
+    dismissed_at: Mapped[datetime | None]
+    """Set while the alert about these refusals is hidden (see restante/dismissals.py)."""

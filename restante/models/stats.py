@@ -120,6 +120,26 @@ class InboxHistory(HistoryColumns, Model):
     )
 
 
+class InboxProgress(Model):
+    """When an agent last handled an event, and what it has missed since (see `stats.progress`)."""
+
+    __tablename__ = "restante_inbox_progress"
+
+    recipient_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    tenant_id: Mapped[bytes] = mapped_column(Id)
+    handled_at: Mapped[datetime | None]
+    missed_since: Mapped[datetime | None]
+    missed_at: Mapped[datetime | None]
+    expired_at: Mapped[datetime | None]
+    dismissed_at: Mapped[datetime | None]
+    """Set while the alert about expired events is hidden (see restante/dismissals.py)."""
+
+    __table_args__ = (
+        # Finds the inboxes whose agents have missed events.
+        Index(None, "missed_at"),
+    )
+
+
 class ArrivalMark(Model):
     """The last event of an inbox that the history counts as arrived."""
 

@@ -32,6 +32,8 @@ MAX_ROWS = 250
 SLEEP_GAP = timedelta(minutes=12)
 """An agent without a request for this long has slept. An idle one reopens its stream every 10 minutes."""
 MAX_REFUSAL_CHARACTERS = 500
+REFUSAL_MINUTES = 5
+"""The number of minutes for which it is known whether a service's publishes were refused."""
 CREDENTIAL_CAUSES = (
     RefusalCause.REVOKED_SECRET,
     RefusalCause.REVOKED_KEY,
@@ -55,6 +57,7 @@ class RefusedPublish(NamedTuple):
 
     key: str
     error: str
+    is_rate_limit: bool
 
 
 class Refusal(NamedTuple):
@@ -123,14 +126,16 @@ class PresenceBuffer:
         with self._lock:
             self._refusals.pending[refusal.client_id] = refusal, time.monotonic()
 
-    def record_refused_publish(self, service_id: bytes, key: str, error: str) -> None:
-        """Record a service's refused publish, in place of any earlier one."""
+    def record_refused_publish(
+        self, service_id: bytes, key: str, error: str, *, is_rate_limit: bool = False
+    ) -> None:
+        """Record a service's refused publish. A rate limit does not replace another refusal."""
         if is_self_test(service_id):
             return
+        refusal = RefusedPublish(_fit_column(key), _fit_column(error), is_rate_limit)
         with self._lock:
-            self._refused_publishes[service_id] = RefusedPublish(
-                _fit_column(key), _fit_column(error)
-            )
+            if not is_rate_limit or service_id not in self._refused_publishes:
+                self._refused_publishes[service_id] = refusal
 
     def take(self) -> dict[bytes, Activity]:
         """Return the agents that were seen, each with its highest activity."""
@@ -221,9 +226,23 @@ def write_refused_publishes(session: Session, refusals: Mapping[bytes, RefusedPu
     """Store the last refused publish of these services, which also counts as a request."""
     write_presence(session, list(refusals))
     now = database_now(session)
-    for service_id, (key, error) in refusals.items():
-        statement = update(Presence).filter_by(recipient_id=service_id)
-        session.execute(statement.values(refused_at=now, refused_key=key, refused_error=error))
+    for stored in session.execute(_REFUSED_MINUTES, {"services": list(refusals)}).all():
+        key, error, is_rate_limit = refusals[stored.recipient_id]
+        minutes = read_refused_minutes(stored, now)
+        if is_rate_limit and minutes:
+            continue  # The alert about the other refusals quotes their error.
+        statement = update(Presence).filter_by(recipient_id=stored.recipient_id)
+        statement = statement.values(refused_at=now, refused_key=key, refused_error=error)
+        session.execute(statement.values(refused_minutes=0 if is_rate_limit else minutes | 1))
+
+
+def read_refused_minutes(presence: Any, now: datetime) -> int:
+    """Return a row's `refused_minutes` as of now, for the last `REFUSAL_MINUTES` minutes."""
+    if presence.refused_at is None:
+        return 0
+    elapsed = now - presence.refused_at.replace(second=0, microsecond=0)
+    shift = min(max(elapsed // timedelta(minutes=1), 0), REFUSAL_MINUTES)
+    return int(presence.refused_minutes << shift) % (1 << REFUSAL_MINUTES)
 
 
 def _fit_column(text: str) -> str:
@@ -280,6 +299,9 @@ _ENDED_BY_SUCCESS = (
     .where(AgentRefusal.cause.in_(CREDENTIAL_CAUSES) | (Client.kind == PrincipalKind.SERVICE))
     .order_by(AgentRefusal.recipient_id)
 )
+_REFUSED_MINUTES = select(
+    Presence.recipient_id, Presence.refused_at, Presence.refused_minutes
+).where(Presence.recipient_id.in_(bindparam("services", expanding=True)))
 _NOW, _LAST = bindparam("now", type_=Instant), Presence.last_seen_at
 _UPDATE = (
     update(Presence)

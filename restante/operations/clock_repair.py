@@ -35,7 +35,7 @@ from restante.models.inbox import (
 from restante.models.members import MemberChannel, MemberSession
 from restante.models.notifications import Node
 from restante.models.outboxes import OutboxReport
-from restante.models.stats import Sample, TenantHistory
+from restante.models.stats import InboxProgress, Sample, TenantHistory
 from restante.reporting.stats.samples import delete_samples_after
 from restante.storage.clock import CLOCK_TOLERANCE, clock_offset, database_now, utc_now_plus
 
@@ -54,6 +54,8 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     FailedAttempt.window_started_at: 0,
     InboxOutage.reported_at: 0,
     InboxOutage.started_at: 0,
+    InboxProgress.handled_at: 0,
+    InboxProgress.missed_at: 0,
     MemberChannel.due_at: MAX_BACKOFF.total_seconds(),
     Node.seen_at: 0,
     MemberSession.seen_at: 0,
@@ -63,6 +65,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     AgentRefusal.refused_at: 0,
     Presence.last_seen_at: 0,
     Presence.polled_at: 0,
+    Presence.refused_at: 0,
     Presence.requested_at: 0,
     Presence.woke_at: 0,
     Client.claim_hour_ends_at: HOUR.total_seconds(),

@@ -9,7 +9,7 @@ import click
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.accounts.agents import create_agent
+from restante.accounts.agents import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS, create_agent
 from restante.accounts.clients import find_client, list_clients
 from restante.accounts.default_project import find_only_project
 from restante.accounts.enrollment import EnrolledClient
@@ -55,6 +55,7 @@ _UNSET_LIMITS = {
     "max_in_flight": "server default",
     "max_pending": "server default",
     "max_claims_per_hour": "unlimited",
+    "max_wait_seconds": "not set",
 }
 
 status_option = click.option(
@@ -213,6 +214,15 @@ def show_agent(tenant: str, agent: str) -> None:
 )
 @click.option("--no-answered-by", is_flag=True, help="Let the agent claim its own events again.")
 @click.option(
+    "--max-wait-seconds",
+    type=click.IntRange(MIN_WAIT_SECONDS, MAX_WAIT_SECONDS),
+    metavar="SECONDS",
+    help="Notify members when the agent's work has waited this long, even if the agent is asleep.",
+)
+@click.option(
+    "--no-max-wait-seconds", is_flag=True, help="Let the agent sleep for three days again."
+)
+@click.option(
     "--default-project",
     metavar="SLUG",
     help="The project for requests that name none. Existing memory and events do not move. Restart "
@@ -224,14 +234,16 @@ def update_agent(tenant: str, agent: str, default_project: str | None, **options
     AGENT is the agent's name or ID. Settings that you omit stay unchanged.
     """
     changes = base.select_given(options)
-    if changes.pop("no_answered_by"):
-        if "answered_by" in changes:
-            raise click.UsageError("Pass either --answered-by or --no-answered-by.")
-        changes["answered_by"] = ()
+    for name, unset in (("answered_by", ()), ("max_wait_seconds", None)):
+        if changes.pop(f"no_{name}"):
+            if name in changes:
+                option = name.replace("_", "-")
+                raise click.UsageError(f"Pass either --{option} or --no-{option}.")
+            changes[name] = unset
     if not changes and default_project is None:
         raise click.UsageError(
-            "Pass --a2a, --no-a2a, --capability, --description, --default-project, --answered-by "
-            "or --no-answered-by."
+            "Pass --a2a, --no-a2a, --capability, --description, --default-project, --answered-by, "
+            "--no-answered-by, --max-wait-seconds or --no-max-wait-seconds."
         )
 
     def work(session: Session, admin: AdminCaller) -> tuple[Client, list[str]]:
@@ -257,7 +269,10 @@ def _print_updated_agent(
     updated: Client, answerers: list[str], default_project: str | None
 ) -> None:
     data = _serialize_agent(updated) | {"answered_by": answerers}
+    data["max_wait_seconds"] = updated.max_wait_seconds
     text = f"Updated agent {updated.name}. A2A is {'on' if updated.a2a else 'off'}."
+    if updated.max_wait_seconds:
+        text += f"\nMaximum wait: {updated.max_wait_seconds} seconds"
     if default_project is not None:
         text += f"\nDefault project: {default_project}"
     if answerers:

@@ -21,9 +21,11 @@ from restante.ids import Prefix, encode_id
 from restante.inbox.state.timers import oldest_due
 from restante.notifications.notify import record_change
 from restante.notifications.tailer import load_last_id
+from restante.reporting.inboxes.backlogs import load_backlogs
 from restante.reporting.inboxes.findings import InboxSet
-from restante.reporting.inboxes.queues import list_notable_queues
+from restante.reporting.inboxes.refusals import list_refused_senders
 from restante.reporting.inboxes.symptoms import list_symptoms
+from restante.reporting.inboxes.urgency import Urgency
 from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import ActivityCounts, CounterBuffer, CounterKey, add_counts
@@ -123,12 +125,16 @@ def _compute_sample(
 
 
 def _count_symptoms(inboxes: InboxSet) -> samples.SampleValues:
-    """Count the inboxes that have each symptom. A count of zero is not stored."""
-    measures = (
-        Measure(f"{finding.trouble}_urgent" if finding.is_due() else finding.trouble)
-        for finding in list_symptoms(inboxes, list_notable_queues(inboxes))
+    """Count the inboxes and services that have each symptom. A count of zero is not stored."""
+    backlogs = load_backlogs(inboxes)
+    symptoms = list_symptoms(inboxes, backlogs)
+    urgency = Urgency(inboxes, backlogs, symptoms)
+    counts = Counter(
+        Measure(f"{finding.reason}_urgent" if urgency.is_due(finding) else finding.reason)
+        for finding in symptoms
     )
-    return {(GLOBAL_SCOPE, measure): count for measure, count in Counter(measures).items()}
+    counts[Measure.REFUSED] = len(list_refused_senders(inboxes.session, inboxes.now))
+    return {(GLOBAL_SCOPE, measure): count for measure, count in counts.items() if count}
 
 
 def _age_seconds(since: datetime | None, now: datetime) -> float:

@@ -29,16 +29,16 @@ BUDGETS = {
     ("sqlite", "publish 100"): (1, 1, 8),
     ("sqlite", "claim, then ack 100"): (2, 2, 15),
     ("sqlite", "ack with claim 100"): (1, 1, 13),
-    ("sqlite", "jobs for 1"): (0, 7, 25),
-    ("sqlite", "jobs for 1000"): (0, 6, 24),
+    ("sqlite", "jobs for 1"): (0, 7, 27),
+    ("sqlite", "jobs for 1000"): (0, 6, 26),
     ("mysql", "publish 1"): (1, 1, 11),
     ("mysql", "claim, then ack 1"): (2, 2, 19),
     ("mysql", "ack with claim 1"): (1, 1, 15),
     ("mysql", "publish 100"): (1, 1, 12),
     ("mysql", "claim, then ack 100"): (2, 2, 19),
     ("mysql", "ack with claim 100"): (1, 1, 15),
-    ("mysql", "jobs for 1"): (0, 7, 34),
-    ("mysql", "jobs for 1000"): (0, 6, 30),
+    ("mysql", "jobs for 1"): (0, 7, 36),
+    ("mysql", "jobs for 1000"): (0, 6, 32),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
 HOW_TO_UPDATE = (

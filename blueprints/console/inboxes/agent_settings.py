@@ -12,7 +12,12 @@ from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.edit_form import EditForm, TextField, WholeNumberField, WordsField
 from blueprints.console.common.forms import parse_count
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from restante.accounts.agents import MAX_DESCRIPTION_LENGTH, change_agent
+from restante.accounts.agents import (
+    MAX_DESCRIPTION_LENGTH,
+    MAX_WAIT_SECONDS,
+    MIN_WAIT_SECONDS,
+    change_agent,
+)
 from restante.accounts.clients import lock_live_client
 from restante.context import context
 from restante.models.accounts import PrincipalKind
@@ -39,6 +44,22 @@ class LimitField(WholeNumberField):
         raise ValueError("Enter a whole number of at least 1, or leave this empty")
 
 
+class WaitField(WholeNumberField):
+    """The longest acceptable wait, in seconds."""
+
+    def parse(self, text: str) -> int:
+        if (
+            MIN_WAIT_SECONDS
+            <= (seconds := parse_count(text, self.max_digits) or 0)
+            <= MAX_WAIT_SECONDS
+        ):
+            return seconds
+        raise ValueError(
+            f"Enter a number of seconds from {MIN_WAIT_SECONDS} (five minutes) to {MAX_WAIT_SECONDS} "
+            "(30 days), or leave this empty"
+        )
+
+
 class AgentForm(EditForm):
     """An agent's profile and limits."""
 
@@ -47,6 +68,7 @@ class AgentForm(EditForm):
     max_in_flight = LimitField(optional=True)
     max_pending = LimitField(optional=True)
     max_claims_per_hour = LimitField(optional=True)
+    max_wait_seconds = WaitField(optional=True)
 
     error_format = "This value {problem}"
     empty_label = "not set"

@@ -34,7 +34,6 @@ from restante.reporting.inboxes.diagnosis import diagnose_inboxes
 from restante.reporting.inboxes.inbox_notes import load_notes
 from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.inboxes.wait_details import load_details
-from restante.reporting.inboxes.waits import list_waits
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
 from restante_server.extensions import run_transaction
@@ -77,8 +76,7 @@ def index(session: Session) -> str:
     return render_template(
         "console/inboxes/list.html",
         inboxes=page.items,
-        waits=list_waits(session, current_user.admin.tenant_id, page.items),
-        explanations=diagnose_inboxes(session, current_user.admin, page.items),
+        diagnoses=diagnose_inboxes(session, current_user.admin, page.items),
         page_token=page.next_token,
         query=query,
         columns=COLUMNS,
@@ -100,9 +98,7 @@ def show(session: Session, agent_id: str) -> Response:
         events = _load_events(session, agent, state)
         return render_form("console/inboxes/agent_inbox.html", **events)
     inbox = overviews.read_inbox(session, admin, agent_id)
-    waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
-    explanation = diagnose_inboxes(session, admin, [inbox]).get(inbox.agent.id)
-    overdue = explanation and explanation.wait
+    diagnosis = diagnose_inboxes(session, admin, [inbox])[inbox.agent.id]
     return render_agent_page(
         session,
         inbox,
@@ -110,10 +106,9 @@ def show(session: Session, agent_id: str) -> Response:
         history=load_charts(session, inbox, filtered=False),
         finished=inbox_events.count_finished(session, inbox.agent),
         costs=list_costs(session, inbox.agent.id),
-        explanation=explanation,
-        overdue_wait=overdue and load_details(session, admin.tenant_id, overdue),
+        diagnosis=diagnosis,
         notes=load_notes(session, admin, inbox),
-        waits=[load_details(session, admin.tenant_id, wait) for wait in waits],
+        waits=[load_details(session, admin.tenant_id, wait) for wait in diagnosis.waits],
         **_load_events(session, inbox.agent, state),
     )
 

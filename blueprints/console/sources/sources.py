@@ -22,12 +22,12 @@ from blueprints.console.common.forms import FormError, field_errors, paging, sub
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from restante.accounts.names import find_agent_id_by_name
+from restante.dismissals import ALERT_LIFETIME
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
 from restante.models.sources import REFUSALS, Scheme, Source
 from restante.permissions.roles import Permission
 from restante.sources import manage
-from restante.sources.counts import REFUSAL_WINDOW
 from restante.sources.providers import PROVIDERS
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state, db
@@ -104,7 +104,7 @@ class NewSourceForm(SourceForm):
 def index(session: Session) -> str:
     """List one page of sources with their health, sorted by name."""
     page = manage.list_sources(session, current_user.admin, **paging(PAGE_SIZE))
-    return render_template("console/sources/sources.html", page=page, refusal_window=REFUSAL_WINDOW)
+    return render_template("console/sources/sources.html", page=page, refusal_window=ALERT_LIFETIME)
 
 
 @blueprint.get("/sources/new")
@@ -158,7 +158,7 @@ def show(session: Session, source_id: str) -> str:
             if not agents.can_receive(raw_id, source.project.slug)
         ],
         refusals=REFUSALS,
-        refusal_window=REFUSAL_WINDOW,
+        refusal_window=ALERT_LIFETIME,
     )
 
 

@@ -109,6 +109,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
         if (hook.next_try_at or now) <= now
     }
     delays = _load_delays(session, set().union(*rejected.values()))
+    failing_ids = _load_failing_ids(session, hooks)
     for hook in hooks:
         is_allowed, agent = may_see_cause(admin, hook), agents.get(hook.agent_id)
         projects = list_callback_projects(agent, hook)
@@ -119,7 +120,8 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
         }
         recent = attempts[hook.id]
         failures = latest_failures(recent)
-        condition = _classify(hook, recent, next((c for c in obstacles if obstacles[c]), None), now)
+        obstacle = next((c for c in obstacles if obstacles[c]), None)
+        condition = _classify(hook, recent, obstacle, now, may_fail=hook.id in failing_ids)
         retries = [hook.next_try_at, *map(delays.get, rejected.get(hook.id, ()))]
         next_retry = min((at for at in retries if at and at > now), default=None)
         found.append(
@@ -216,7 +218,12 @@ def event_ids_of(attempts: Sequence[DeliveryAttempt]) -> set[bytes]:
 
 
 def _classify(
-    hook: Callback, recent: Sequence[DeliveryAttempt], obstacle: Condition | None, now: datetime
+    hook: Callback,
+    recent: Sequence[DeliveryAttempt],
+    obstacle: Condition | None,
+    now: datetime,
+    *,
+    may_fail: bool,
 ) -> Condition:
     """Return a callback's condition. `obstacle` is a reason why its agent can receive nothing."""
     if hook.status is CallbackStatus.CHALLENGE_FAILED:
@@ -226,7 +233,14 @@ def _classify(
         return Condition.VERIFYING if is_running else Condition.CHALLENGE_FAILED
     if hook.status is not CallbackStatus.ACTIVE:
         return Condition(hook.status.value)
-    return obstacle or _classify_active(hook, next(iter(recent), None), now)
+    return obstacle or _classify_active(hook, next(iter(recent), None), now, may_fail=may_fail)
+
+
+def _load_failing_ids(session: Session, hooks: Sequence[Callback]) -> set[bytes]:
+    """Return the ids of the callbacks that meet `IS_FAILING`."""
+    ids = [hook.id for hook in hooks if hook.failures]
+    query = select(Callback.callback_id).where(Callback.callback_id.in_(ids), IS_FAILING)
+    return set(session.scalars(query)) if ids else set()
 
 
 def _is_failing(circuit: Circuit, latest: DeliveryOutcome | None) -> bool:
@@ -235,9 +249,11 @@ def _is_failing(circuit: Circuit, latest: DeliveryOutcome | None) -> bool:
     return circuit is Circuit.OPEN or not (latest is DeliveryOutcome.USES_ATTEMPT or has_recovered)
 
 
-def _classify_active(hook: Callback, latest: DeliveryAttempt | None, now: datetime) -> Condition:
+def _classify_active(
+    hook: Callback, latest: DeliveryAttempt | None, now: datetime, *, may_fail: bool
+) -> Condition:
     outcome = latest.outcome if latest else None
-    if (hook.failures or hook.is_paused) and _is_failing(hook.circuit, outcome):
+    if (may_fail or hook.is_paused) and _is_failing(hook.circuit, outcome):
         return Condition.FAILING
     if latest is not None and not latest.succeeded:
         return (

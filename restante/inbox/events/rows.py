@@ -19,13 +19,14 @@ from sqlalchemy import (
     insert,
     literal,
     null,
+    or_,
     select,
     update,
 )
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
-from restante.lifecycle import ClaimEnd, EventRow, State
+from restante.lifecycle import FAILED_CLAIM_ENDS, ClaimEnd, EventRow, State
 from restante.models.inbox import (
     ArchivedEvent,
     EventContent,
@@ -120,8 +121,10 @@ AWAITS_ANSWER = (InboxEvent.state == State.DELAYED.value) & (
     InboxEvent.claim_ended_by == ClaimEnd.ASKED.value
 )
 """`lifecycle.awaits_answer` as SQL."""
-HAS_FAILED = (InboxEvent.attempts > 0) & ~AWAITS_ANSWER
-"""A pending event that meets this condition is waiting for a retry."""
+HAS_FAILED = (InboxEvent.attempts > 0) & or_(
+    *(InboxEvent.claim_ended_by == end.value for end in FAILED_CLAIM_ENDS)
+)
+"""`lifecycle.has_failed` as SQL. A pending event that meets it is waiting for a retry."""
 
 
 def replace_envelope(session: Session, event: EventPosition, envelope: bytes) -> None:

@@ -589,9 +589,8 @@ def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -
     groups: dict[tuple[bytes, bytes, Trigger], list[EventRow]] = defaultdict(list)
     for change in changes:
         groups[change.row.recipient_id, change.row.project_id, change.trigger].append(change.row)
-    for expired in _in_state(changes, State.EXPIRED):
-        source = MetricSource(expired.row.recipient_id, expired.row.project_id, now)
-        record_metric(session, EngineMetric.EXPIRED, source=source)
+    for change in _in_state(changes, State.EXPIRED, State.CANCELLED):
+        _record_unhandled(session, change, now)
     for (recipient_id, project_id, trigger), events in groups.items():
         _record_metrics(session, trigger, events, MetricSource(recipient_id, project_id, now))
         if trigger in (Trigger.REDRIVE, Trigger.RESUME):
@@ -599,6 +598,18 @@ def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -
                 capacity.add_pending(session, {recipient_id: count})
         elif trigger is Trigger.ACK and (estimates := context(session).in_flight) is not None:
             estimates.subtract(recipient_id, len(events))
+
+
+def _record_unhandled(session: Session, change: Change, now: datetime) -> None:
+    """Count an expiry, and record how long an expired or superseded event has waited for its agent."""
+    row, has_expired = change.row, change.state is State.EXPIRED
+    source = MetricSource(row.recipient_id, row.project_id, now)
+    is_missed = has_expired or change.reason == lifecycle.SUPERSEDED
+    if is_missed and (since := lifecycle.find_wait_start(row, now)):
+        waited = (now - since).total_seconds()
+        record_metric(session, EngineMetric.MISSED_SECONDS, durations=[waited], source=source)
+    if has_expired:
+        record_metric(session, EngineMetric.EXPIRED, source=source)
 
 
 def _record_metrics(
@@ -626,6 +637,8 @@ def _record_metrics(
         record_metric(
             session, EngineMetric.COMPLETED_SECONDS, durations=handled, recipient_id=recipient_id
         )
+    if trigger is Trigger.ASK:
+        record_metric(session, EngineMetric.ASKED, count=count, source=source)
     if trigger is Trigger.LEASE_END:
         record_metric(session, EngineMetric.LEASE_EXPIRED, count=count, source=source)
     if cause := _FAILURE_CAUSES.get(trigger):
@@ -670,6 +683,7 @@ def _update_events(
 
 _CLAIM_ENDS = {
     **dict.fromkeys(lifecycle.ENDS_CLAIM_WITHOUT_ACK, ClaimEnd.RELEASED),
+    Trigger.FAIL: ClaimEnd.FAILED,
     Trigger.LEASE_END: ClaimEnd.LEASE_EXPIRED,
     Trigger.ASK: ClaimEnd.ASKED,
     Trigger.REOPEN: ClaimEnd.ASKED,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import IntEnum
@@ -11,11 +11,14 @@ from typing import NamedTuple
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import load_agents
 from restante.inbox.reading.event_filter import EventFilter
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
-from restante.reporting.inboxes.findings import InboxSet
-from restante.reporting.inboxes.queues import Queue, list_notable_queues
+from restante.reporting.inboxes.backlogs import Backlogs, load_backlogs
+from restante.reporting.inboxes.diagnosis import Diagnosis, diagnose, list_findings
+from restante.reporting.inboxes.findings import Findings, InboxSet
+from restante.reporting.inboxes.overviews import load_overviews
 from restante.reporting.stats.depths import InboxDepth
 
 
@@ -27,7 +30,8 @@ class TenantState:
         depths: The depths of all inboxes that have unfinished events.
         unroutable: The number of assignments that no agent can take.
         only_due: The caller only sends notifications, so a rule may skip what is not due.
-        queues: The queues with overdue events, or with events that wait for a retry.
+        backlogs: The work of the inboxes that have some.
+        findings: What is wrong with the inboxes that need attention, by agent id.
         causes: The causes of quarantine, largest first.
     """
 
@@ -38,14 +42,24 @@ class TenantState:
     unroutable: int
     only_due: bool = False
     inboxes: InboxSet = field(init=False)
-    queues: Sequence[Queue] = field(init=False)
+    backlogs: Backlogs = field(init=False)
+    findings: Mapping[bytes, Findings] = field(init=False)
     causes: Sequence[FailureCause] = field(init=False)
 
     def __post_init__(self) -> None:
         self.admin.require(Permission.EVENTS_READ)
         self.inboxes = InboxSet(self.session, self.now, self.depths, self.admin.tenant_id)
-        self.queues = list_notable_queues(self.inboxes)
+        self.backlogs = load_backlogs(self.inboxes)
+        self.findings = list_findings(self.inboxes, self.backlogs, only_due=self.only_due)
         self.causes = list_groups(self.session, self.admin, EventFilter())
+
+    def diagnose(self, agent_ids: Collection[bytes]) -> dict[bytes, Diagnosis]:
+        """Return the diagnoses of a few inboxes, by agent id."""
+        if not agent_ids:
+            return {}
+        agents = load_agents(self.session, self.admin.tenant_id, list(agent_ids))
+        overviews = load_overviews(self.session, agents, self.now, self.depths)
+        return diagnose(self.session, self.admin, overviews, self.backlogs, self.findings)
 
 
 class Severity(IntEnum):
@@ -61,21 +75,38 @@ class Problem(NamedTuple):
     """One thing that members can be notified of.
 
     Attributes:
-        label: Fixed text for the notification.
+        heading: Fixed text for the notification. Together with `id`, it identifies the problem.
         id: Stays the same while the problem lasts.
         named_id: The public ID of the resource to name. Names leave the server, so it must be a client
             or a source, which only administrators can name.
         is_due: False while the problem may end without a person, such as when its agent wakes.
-        is_covered: The notification of another problem also stands for this one.
-        topic: Identifies the problem together with `id`, if its label can change.
+        is_covered: The problem is a symptom of another that is due, so its own message waits.
+        advice: Fixed text about the cause and the remedy, which can change while the problem lasts.
+        name: The name of `named_id`, which the notifier looks up.
     """
 
-    label: str
+    heading: str
     id: str
     named_id: str | None = None
     is_due: bool = True
     is_covered: bool = False
-    topic: str | None = None
+    advice: str = ""
+    name: str | None = None
+
+    @property
+    def key(self) -> str:
+        """The text that identifies the problem from one check to the next."""
+        return f"{self.heading}:{self.id}"
+
+    @property
+    def topic(self) -> str:
+        """The heading and the subject. A member cannot tell apart two messages with the same topic."""
+        return f"{self.heading}:{self.named_id or ''}"
+
+    @property
+    def label(self) -> str:
+        """The heading with the advice."""
+        return f"{self.heading} ({self.advice})" if self.advice else self.heading
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ def load_alerts(tenant: TenantState, *, open_questions: int = 0) -> list[Alert]:
 def limit_alerts(alerts: list[Alert], limit: int) -> list[Alert]:
     """Return up to `limit` rows in their order. A kind gets a second row only if every kind has one.
 
-    Each row of inboxes is about another trouble, so each counts as a kind.
+    Each row of inboxes has another reason, so each counts as a kind.
     """
     seen = {"minor_causes"}  # This row continues the rows of the major causes.
     first_rows, further_rows = [], []

@@ -1,4 +1,4 @@
-"""Turn the diagnoses of inboxes into alerts. All inboxes with the same trouble share one row."""
+"""Turn the findings of inboxes into alerts. All inboxes with the same first finding share one row."""
 
 from __future__ import annotations
 
@@ -7,97 +7,105 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id
+from restante.permissions.roles import Permission
 from restante.reporting.alerts.alert import Alert, Problem, Severity, TenantState
-from restante.reporting.inboxes.causes import CAUSE_TEXTS
-from restante.reporting.inboxes.diagnosis import (
-    CAUSE_BY_TROUBLE,
-    Diagnosis,
-    Explanation,
-    diagnose,
-    explain,
-)
-from restante.reporting.inboxes.findings import SYMPTOMS, Trouble
+from restante.reporting.inboxes.diagnosis import Diagnosis
+from restante.reporting.inboxes.findings import SYMPTOMS
+from restante.reporting.inboxes.reasons import REASON_TEXTS, Reason
+from restante.reporting.inboxes.urgency import Urgency
+from restante.reporting.stats.progress import dismiss_expiries
 
-MAX_EXPLAINED = 20
+MAX_DIAGNOSED = 20
 """A notification gives the cause for this many inboxes of a row, and only names the others."""
 
 _ROWS = {
-    Trouble.REFUSED: (Severity.ERROR, "Refused by the server"),
-    Trouble.FAILING: (Severity.ERROR, "Events failing"),
-    Trouble.CALLBACK: (Severity.ERROR, "Callback failing"),
-    Trouble.ACCESS: (Severity.WARNING, "May not claim its pending events"),
-    Trouble.UNANSWERABLE: (Severity.WARNING, "Nobody can answer its questions"),
-    Trouble.FULL: (Severity.WARNING, "Inbox almost full"),
-    Trouble.OUTAGE: (Severity.WARNING, "Waiting out a long outage"),
-    Trouble.STUCK: (Severity.WARNING, "Event keeps reporting an outage"),
-    Trouble.OVERDUE: (Severity.WARNING, "Events overdue"),
-    Trouble.DROPPED: (Severity.WARNING, "Events expired"),
-    Trouble.OFFLINE: (Severity.NOTICE, "Offline with pending events"),
-    Trouble.PAUSED: (Severity.NOTICE, "Paused with pending events"),
+    Reason.REFUSED: (Severity.ERROR, "Refused by the server"),
+    Reason.FAILING: (Severity.ERROR, "Events failing"),
+    Reason.CALLBACK: (Severity.ERROR, "Callback failing"),
+    Reason.ACCESS: (Severity.WARNING, "May not claim its pending events"),
+    Reason.UNANSWERABLE: (Severity.WARNING, "Nobody can answer its questions"),
+    Reason.FULL: (Severity.WARNING, "Inbox almost full"),
+    Reason.OUTAGE: (Severity.WARNING, "Waiting out a long outage"),
+    Reason.STUCK: (Severity.WARNING, "Event keeps reporting an outage"),
+    Reason.OVERDUE: (Severity.WARNING, "Events overdue"),
+    Reason.DROPPED: (Severity.WARNING, "Events expired"),
+    Reason.OFFLINE: (Severity.NOTICE, "Offline with pending events"),
+    Reason.PAUSED: (Severity.NOTICE, "Paused with pending events"),
 }
-"""The severity of each row, and its label in notifications."""
+"""The severity of each row, and its heading in notifications."""
 
 
 @dataclass(frozen=True, slots=True)
 class InboxGroup:
-    """The inboxes that have the same trouble, most urgent first."""
+    """The inboxes whose first finding has the same reason, most urgent first."""
 
-    trouble: Trouble
-    diagnoses: Sequence[Diagnosis]
+    reason: Reason
+    agent_ids: Sequence[bytes]
 
 
 def check_inboxes(tenant: TenantState) -> list[Alert]:
-    """Return a row for each trouble that names the diagnosis of some inbox."""
-    by_trouble = defaultdict[Trouble, list[Diagnosis]](list)
-    for diagnosis in diagnose(tenant.inboxes, tenant.queues, only_due=tenant.only_due):
-        by_trouble[diagnosis.trouble].append(diagnosis)
-    groups = [InboxGroup(each, by_trouble[each]) for each in _ROWS if each in by_trouble]
+    """Return a row for each reason that is the first finding of some inbox."""
+    by_reason = _group_inboxes(tenant)
+    groups = [InboxGroup(reason, by_reason[reason]) for reason in _ROWS if reason in by_reason]
     return [
-        Alert("inboxes", _ROWS[group.trouble][0], group, partial(_iter_problems, tenant, group))
+        Alert("inboxes", _ROWS[group.reason][0], group, partial(_iter_problems, tenant, group))
         for group in groups
     ]
 
 
-def explain_rows(
-    tenant: TenantState, alerts: Sequence[Alert], *, per_row: int
-) -> dict[bytes, Explanation]:
-    """Explain the first inboxes of each row of inboxes. Return the results by agent id."""
+def list_named_inboxes(alerts: Sequence[Alert], *, per_row: int) -> list[bytes]:
+    """Return the ids of the first inboxes of each row of inboxes."""
     groups = [alert.subject for alert in alerts if isinstance(alert.subject, InboxGroup)]
-    return _explain(tenant, [each for group in groups for each in group.diagnoses[:per_row]])
+    return [agent_id for group in groups for agent_id in group.agent_ids[:per_row]]
 
 
-def _explain(tenant: TenantState, diagnoses: Sequence[Diagnosis]) -> dict[bytes, Explanation]:
-    found = explain(tenant.session, tenant.admin, diagnoses) if diagnoses else ()
-    return {each.diagnosis.agent_id: each for each in found}
+def dismiss_dropped(tenant: TenantState) -> None:
+    """Hide the row about expired events. `restante.dismissals` says for how long."""
+    tenant.admin.require(Permission.EVENTS_DISCARD)
+    if agent_ids := _group_inboxes(tenant)[Reason.DROPPED]:
+        dismiss_expiries(tenant.session, tenant.admin.tenant_id, agent_ids)
+        tenant.admin.record(tenant.session, Action.ALERT_DISMISS, reason="Expired events")
+
+
+def _group_inboxes(tenant: TenantState) -> defaultdict[Reason, list[bytes]]:
+    by_reason = defaultdict[Reason, list[bytes]](list)
+    for agent_id, findings in tenant.findings.items():
+        by_reason[next(iter(findings))].append(agent_id)
+    return by_reason
 
 
 def _iter_problems(tenant: TenantState, group: InboxGroup) -> Iterator[Problem]:
-    """Yield a problem for each finding. A symptom is not reported in addition to its cause."""
-    due = {
-        diagnosis.agent_id: [
-            each for each, finding in diagnosis.findings.items() if finding.is_due()
-        ]
-        for diagnosis in group.diagnoses
-    }
-    urgent = [diagnosis for diagnosis in group.diagnoses if due[diagnosis.agent_id]]
-    explanations = _explain(tenant, urgent[:MAX_EXPLAINED])
-    for agent_id, findings in group.diagnoses:
-        public_id = encode_id(Prefix.AGENT, agent_id)
-        for trouble in findings:
-            yield Problem(
-                _build_label(trouble, explanations.get(agent_id)),
-                public_id,
-                public_id,
-                is_due=trouble in due[agent_id],
-                is_covered=trouble in SYMPTOMS and trouble in due[agent_id][1:],
-                topic=trouble,
-            )
+    """Yield a problem for each finding, and another for an agent with overdue work that has stopped."""
+    findings = [each for id_ in group.agent_ids for each in tenant.findings[id_].values()]
+    urgency, due = Urgency(tenant.inboxes, tenant.backlogs, findings), defaultdict(list)
+    for finding in filter(urgency.is_due, findings):
+        due[finding.agent_id].append(finding.reason)
+    diagnoses = tenant.diagnose(list(due)[:MAX_DIAGNOSED])
+    for finding in findings:
+        reason, reasons = finding.reason, due[finding.agent_id]
+        causes = [each for each in reasons if each is not Reason.FULL]  # That one holds up no work.
+        public_id = encode_id(Prefix.AGENT, finding.agent_id)
+        problem = Problem(
+            _ROWS[reason][1],
+            public_id,
+            public_id,
+            is_due=reason in reasons,
+            is_covered=reason in SYMPTOMS and reason in causes[1:],
+            advice=_build_advice(reason, diagnoses.get(finding.agent_id)),
+        )
+        yield problem
+        if reason is Reason.OVERDUE and urgency.has_stopped(finding):
+            yield problem._replace(id=f"{public_id} stopped")
 
 
-def _build_label(trouble: Trouble, explanation: Explanation | None) -> str:
-    """Return a trouble's label with its remedy, and with its cause unless the label implies it."""
-    label = _ROWS[trouble][1]
-    if trouble in CAUSE_BY_TROUBLE:
-        return f"{label} ({CAUSE_TEXTS[CAUSE_BY_TROUBLE[trouble]].remedy})"
-    return f"{label} ({' '.join(explanation.describe(trouble))})" if explanation else label
+def _build_advice(reason: Reason, diagnosis: Diagnosis | None) -> str:
+    """Return a finding's remedy, and its cause unless the heading implies it."""
+    if reason not in (Reason.OVERDUE, Reason.ACCESS):
+        return REASON_TEXTS[reason].remedy
+    if diagnosis is None:
+        return ""
+    _, cause, remedy = diagnosis.describe(reason)
+    warning = "An event expires within an hour." if diagnosis.expires_at else ""
+    return " ".join(filter(None, (warning, cause, remedy)))

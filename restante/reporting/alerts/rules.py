@@ -17,6 +17,7 @@ from restante.ids import Prefix, encode_id
 from restante.inbox.events.failures import LEASE_EXPIRED
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import ENDED_STATES
+from restante.models.accounts import Client
 from restante.models.auth import Login
 from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.coordination import Assignment, AssignmentState
@@ -30,7 +31,12 @@ from restante.reporting.alerts.alert import Alert, Problem, Severity, TenantStat
 from restante.reporting.alerts.inbox_rules import check_inboxes
 from restante.reporting.alerts.outboxes import list_failing_outboxes
 from restante.reporting.inboxes.activity import AwakePeriods
-from restante.reporting.inboxes.refusals import RESTART_TIME, RefusedClient, list_refused_services
+from restante.reporting.inboxes.refusals import (
+    RESTART_TIME,
+    RefusedClient,
+    list_refused_senders,
+    list_refused_services,
+)
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import list_refusing_sources
 from restante.storage.diagnostics import find_low_disk
@@ -56,14 +62,27 @@ def check_disk(tenant: TenantState) -> list[Alert]:
 
 
 def check_services(tenant: TenantState) -> list[Alert]:
-    """Report the services that the server refuses. A restart with a new secret notifies nobody."""
+    """Report the services that the server refuses, and those whose publishes it keeps refusing.
+
+    A restart with a new secret notifies nobody.
+    """
 
     def describe(item: RefusedClient) -> Problem:
-        public_id, is_due = item.client.public_id, item.is_locked_out(tenant.now)
+        public_id, is_due = item.client.public_id, now - item.locked_out_since >= RESTART_TIME
         return Problem("Service refused by the server", public_id, public_id, is_due)
 
-    refused = list_refused_services(tenant.session, tenant.admin.tenant_id, tenant.now)
-    return _one_row("refused_services", Severity.ERROR, refused, describe)
+    def describe_sender(service: Client) -> Problem:
+        advice = "The events were not stored. The service's page has the error."
+        return Problem("Publishes refused", service.public_id, service.public_id, advice=advice)
+
+    session, now, tenant_id = tenant.session, tenant.now, tenant.admin.tenant_id
+    refused = list_refused_services(session, tenant_id, now)
+    locked_out = {item.client.id for item in refused}
+    senders = [s for s in list_refused_senders(session, now, tenant_id) if s.id not in locked_out]
+    return [
+        *_one_row("refused_services", Severity.ERROR, refused, describe),
+        *_one_row("refused_publishes", Severity.ERROR, senders, describe_sender),
+    ]
 
 
 def check_quarantine(tenant: TenantState) -> list[Alert]:

@@ -1,103 +1,130 @@
-"""Find out whether agents are awake and complete events.
-
-A problem that a sleeping agent causes usually ends when the agent wakes. So it needs a person only once
-it has lasted while the agent was awake.
-"""
+"""Find out whether agents are awake, and what they have recently handled."""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 from sqlalchemy import BindParameter, bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import Presence
-from restante.models.stats import InboxHistory
-from restante.models.types import not_null
+from restante.models.stats import InboxHistory, InboxProgress
+from restante.models.types import AnySelect
 from restante.notifications.presence import SLEEP_GAP
 from restante.reporting.inboxes.findings import iter_batches
 from restante.reporting.stats.slots import MINUTE, slot_start
 
-MAX_WAIT = timedelta(days=1)
-"""After this long, a problem needs a person even if its agent is asleep."""
+MAX_ABSENCE = timedelta(days=3)
+"""After this long, a problem needs a person even if its agent is asleep. A weekend is shorter."""
+HISTORY_LAG = timedelta(seconds=20)
+"""A completion is stored in the history and in the inbox's progress within this time."""
+
+
+class AwakePeriod(NamedTuple):
+    """An agent's first and last request since it last slept."""
+
+    woke_at: datetime
+    seen_at: datetime
 
 
 @dataclass
 class AwakePeriods:
-    """The time since each of some agents last slept. The first question loads them all."""
+    """The time since each of some agents last slept. The first question loads them all.
+
+    A problem that a sleeping agent causes usually ends when the agent wakes. So it needs a person only
+    once it has lasted while the agent was awake.
+    """
 
     session: Session
     now: datetime
     agent_ids: Collection[bytes]
-    _periods: dict[bytes, tuple[datetime, datetime]] | None = field(default=None, init=False)
+    _periods: dict[bytes, AwakePeriod] | None = field(default=None, init=False)
 
-    def get_woke_at(self, agent_id: bytes) -> datetime:
-        """Return when an agent last woke, or the current time if it has never been seen."""
-        return self._get_period(agent_id)[0]
-
-    def has_lasted(self, agent_id: bytes, since: datetime, awake_for: timedelta) -> bool:
-        """Return whether a day has passed since a time, or the agent has been awake for long enough."""
-        woke_at, awake_at = self._get_period(agent_id)
-        return self.now - since >= MAX_WAIT or awake_at - max(since, woke_at) >= awake_for
-
-    def has_stalled(
-        self, agent_id: bytes, since: datetime, awake_for: timedelta, *, min_completions: int
-    ) -> bool:
-        """Return whether an agent is awake, and has been for long enough with too few completions.
-
-        The period ends with its last request, because an agent that has gone to sleep completes nothing.
-        """
-        woke_at, awake_at = self._get_period(agent_id)
-        if self.now - awake_at >= SLEEP_GAP or awake_at - max(since, woke_at) < awake_for:
-            return False
-        completed = count_completions(self.session, [agent_id], awake_at - awake_for)
-        return completed[agent_id] < min_completions
-
-    def _get_period(self, agent_id: bytes) -> tuple[datetime, datetime]:
+    def get_period(self, agent_id: bytes) -> AwakePeriod:
+        """Return an agent's period. It is empty and long ago if the agent has never been seen."""
         if self._periods is None:
             self._periods = self._load_periods()
-        return self._periods.get(agent_id, (self.now, self.now))
+        return self._periods.get(agent_id, _NEVER)
 
-    def _load_periods(self) -> dict[bytes, tuple[datetime, datetime]]:
-        """Return the first and the last request of each agent. An active callback never sleeps."""
+    def is_awake(self, agent_id: bytes) -> bool:
+        """Return whether an agent has made a request in the last minutes, or has a callback."""
+        return self.now - self.get_period(agent_id).seen_at < SLEEP_GAP
+
+    def measure_awake(self, agent_id: bytes, since: datetime) -> timedelta:
+        """Return for how long an agent has been awake without a break since a time.
+
+        The period ends with its last request, because the agent may have gone to sleep after that.
+        """
+        woke_at, seen_at = self.get_period(agent_id)
+        return seen_at - max(since, woke_at)
+
+    def has_lasted(self, agent_id: bytes, since: datetime, awake_for: timedelta) -> bool:
+        """Return whether the agent has been awake for long enough since a time, or 3 days have passed."""
+        return self.now - since >= MAX_ABSENCE or self.measure_awake(agent_id, since) >= awake_for
+
+    def _load_periods(self) -> dict[bytes, AwakePeriod]:
+        """Return the periods by agent id. An active callback never sleeps."""
         periods = {}
         for ids in iter_batches(self.agent_ids):
             for agent_id, woke_at, requested_at in self.session.execute(_REQUESTS, {"ids": ids}):
-                periods[agent_id] = not_null(woke_at), not_null(requested_at)
+                periods[agent_id] = AwakePeriod(woke_at, requested_at)
             for agent_id, approved_at in self.session.execute(_CALLBACKS, {"ids": ids}):
-                periods[agent_id] = approved_at or self.now, self.now
+                periods[agent_id] = AwakePeriod(approved_at or self.now, self.now)
         return periods
 
 
-def count_completions(
-    session: Session, agent_ids: Collection[bytes], since: datetime
-) -> Counter[bytes]:
-    """Count the events that each agent has completed since the start of a minute.
+class Throughput(NamedTuple):
+    """The number of events that have entered an inbox in a period, and that were completed in it."""
 
-    The counts come from the history, which is up to 15 seconds behind.
+    arrived: int = 0
+    completed: int = 0
+
+
+def count_throughput(
+    session: Session, agent_ids: Collection[bytes], since: datetime
+) -> defaultdict[bytes, Throughput]:
+    """Count each agent's events since the start of a minute.
+
+    The counts come from the history, in which arrivals are up to 45 seconds behind.
     """
-    counts = Counter[bytes]()
+    counts = defaultdict[bytes, Throughput](Throughput)
     for ids in iter_batches(agent_ids):
-        rows = session.execute(_COMPLETIONS, {"ids": ids, "since": slot_start(since, MINUTE)})
-        counts.update({agent_id: int(completed) for agent_id, completed in rows})
+        rows = session.execute(_THROUGHPUT, {"ids": ids, "since": slot_start(since, MINUTE)})
+        counts.update({agent_id: Throughput(*map(int, sums)) for agent_id, *sums in rows})
     return counts
 
 
+def load_handled_times(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, datetime]:
+    """Return when each agent last completed an event or asked about one, if it ever has."""
+    times = dict[bytes, datetime]()
+    for ids in iter_batches(agent_ids):
+        rows = session.execute(_HANDLED_AT, {"ids": ids})
+        times.update({row.recipient_id: row.handled_at for row in rows})
+    return times
+
+
+_NEVER = AwakePeriod(datetime.min, datetime.min)
 _IDS: BindParameter[bytes] = bindparam("ids", expanding=True)
-_REQUESTS = select(Presence.recipient_id, Presence.woke_at, Presence.requested_at).where(
+_REQUESTS: AnySelect = select(Presence.recipient_id, Presence.woke_at, Presence.requested_at).where(
     Presence.recipient_id.in_(_IDS), Presence.woke_at.is_not(None)
 )
 _CALLBACKS = select(Callback.agent_id, Callback.approved_at).where(
     Callback.agent_id.in_(_IDS), Callback.status == CallbackStatus.ACTIVE
 )
-_COMPLETIONS = (
-    select(InboxHistory.recipient_id, func.sum(InboxHistory.completed))
+_THROUGHPUT = (
+    select(
+        InboxHistory.recipient_id, func.sum(InboxHistory.arrived), func.sum(InboxHistory.completed)
+    )
     .with_hint(InboxHistory, "FORCE INDEX (PRIMARY)", "mysql")
     .where(InboxHistory.recipient_id.in_(_IDS), InboxHistory.span_seconds == MINUTE)
     .where(InboxHistory.slot_at >= bindparam("since"))
     .group_by(InboxHistory.recipient_id)
+)
+_HANDLED_AT: AnySelect = select(InboxProgress.recipient_id, InboxProgress.handled_at).where(
+    InboxProgress.recipient_id.in_(_IDS), InboxProgress.handled_at.is_not(None)
 )

@@ -2,73 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from enum import StrEnum, auto
 from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, select, true, union_all
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind, Tenant
 from restante.models.questions import Answerer
+from restante.reporting.inboxes.reasons import Reason
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth
 
-
-class Trouble(StrEnum):
-    """A kind of finding. If an inbox has several, the one that is listed first names its diagnosis."""
-
-    REFUSED = auto()
-    ACCESS = auto()
-    UNANSWERABLE = auto()
-    FULL = auto()
-    CALLBACK = auto()
-    PAUSED = auto()
-    OUTAGE = auto()
-    FAILING = auto()
-    STUCK = auto()
-    OFFLINE = auto()
-    OVERDUE = auto()
-    DROPPED = auto()
-
-
-SYMPTOMS = (Trouble.FAILING, Trouble.OVERDUE, Trouble.DROPPED)
+SYMPTOMS = (Reason.FAILING, Reason.OVERDUE, Reason.DROPPED)
 
 
 class Finding(NamedTuple):
-    """One thing that is wrong with an inbox.
+    """One thing that is wrong with an inbox. `urgency` decides when members are notified of it.
 
     Attributes:
-        is_due: Returns whether members must be notified. It may query the database.
+        since: When it began, if that is known.
         events: The number of events that it is about, if they were counted.
-        completions: The number of events that a failing inbox has completed in the last five minutes.
-        max_pending: The limit of an inbox that is almost full.
-        at: When an overdue or stuck event began to wait, or when an offline agent's first event expires.
-        event_id: The event that explains it.
-        are_lapses: Most of a failing inbox's failures are expired leases, which sleep also causes.
     """
 
-    trouble: Trouble
+    reason: Reason
     agent_id: bytes
-    is_due: Callable[[], bool]
+    since: datetime | None = None
     events: int = 0
-    completions: int = 0
-    max_pending: int = 0
-    at: datetime | None = None
-    event_id: bytes | None = None
-    are_lapses: bool = False
 
 
-def always() -> bool:
-    """Return True, for a finding of which members are notified at once."""
-    return True
-
-
-def never() -> bool:
-    """Return False, for a finding that only the console shows."""
-    return False
+Findings = Mapping[Reason, Finding]
+"""Everything that is wrong with one inbox, in the order of `Reason`."""
 
 
 class AgentSettings(NamedTuple):
@@ -78,6 +44,7 @@ class AgentSettings(NamedTuple):
     paused: bool = False
     answered_by_people: bool = False
     max_pending: int | None = None
+    max_wait_seconds: int | None = None
 
     @property
     def may_claim(self) -> bool:
@@ -143,12 +110,15 @@ class InboxSet:
         server_limit = context(self.session).limits.max_pending
         agents = select(Client.principal_id, *Client.__table__.c[AgentSettings._fields])
         is_included = self.includes(Client.tenant_id, Client.principal_id)
+        if self.tenant_id is None:  # The indexes start with the tenant.
+            is_included = Client.tenant_id.in_(select(Tenant.tenant_id))
         own, is_agent = agents.where(is_included), Client.kind == PrincipalKind.AGENT
         # Each part has an index, so the usual agents are not read.
         query = union_all(
             own.where(is_agent, Client.status.in_((ClientStatus.DISABLED, ClientStatus.REMOVED))),
             own.where(is_agent, Client.status == ClientStatus.ACTIVE, Client.paused == true()),
             own.where(Client.max_pending < server_limit),
+            own.where(Client.max_wait_seconds > 0),
             agents.where(Client.principal_id.in_(select(Answerer.agent_id)), is_included.is_(True)),
         )
         return {id_: AgentSettings(*settings) for id_, *settings in self.session.execute(query)}

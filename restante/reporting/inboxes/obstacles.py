@@ -7,8 +7,6 @@ because `symptoms` finds its inbox.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
-from functools import partial
 
 from sqlalchemy import select
 
@@ -23,29 +21,20 @@ from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import InboxEvent, InboxOutage, Presence
 from restante.models.types import not_null
 from restante.notifications.presence import CREDENTIAL_CAUSES, SLEEP_GAP
-from restante.reporting.inboxes.activity import AwakePeriods
-from restante.reporting.inboxes.findings import (
-    Finding,
-    InboxSet,
-    Trouble,
-    always,
-    iter_batches,
-    never,
-)
+from restante.reporting.inboxes.backlogs import LONG_WAIT, Backlog, Backlogs
+from restante.reporting.inboxes.findings import Finding, InboxSet, iter_batches
 from restante.reporting.inboxes.overviews import NEARLY_FULL, is_away
-from restante.reporting.inboxes.queues import LONG_WAIT, list_with_near_timers, load_near_expiries
-from restante.reporting.inboxes.refusals import RESTART_TIME, list_refused
+from restante.reporting.inboxes.reasons import Reason
+from restante.reporting.inboxes.refusals import list_refused
 from restante.reporting.inboxes.waits import load_access
 from restante.reporting.stats.depths import EMPTY, INBOXES_PER_BATCH, InboxDepth
 
-PRESENCE_LAG = timedelta(minutes=1)
-"""How long after a request the agent's presence may be written."""
 _CLAIMABLE = State.CLAIMABLE.value
 
 
 def check_refusals(inboxes: InboxSet) -> list[Finding]:
-    """Find the agents that the server refuses. A restart with a new secret notifies nobody."""
-    now, findings = inboxes.now, []
+    """Find the agents that the server refuses. `since` is when that began to hold up work."""
+    findings = []
     refused = list_refused(inboxes.session, not_null(inboxes.tenant_id), PrincipalKind.AGENT)
     totals = {depth.recipient_id: depth.total for depth in inboxes.depths} if refused else {}
     for item in refused:
@@ -53,12 +42,9 @@ def check_refusals(inboxes: InboxSet) -> list[Finding]:
         if inboxes.agent_ids is not None and agent.id not in inboxes.agent_ids:
             continue
         only_publishes = agent.polled_at is None and item.refusal.cause in CREDENTIAL_CAUSES
-        if depth.oldest_at:
-            is_due = now - depth.oldest_at >= RESTART_TIME
-        else:
-            is_due = only_publishes and item.is_locked_out(now)
-        if depth.backlog or item.refusal.is_recent(now):
-            findings.append(Finding(Trouble.REFUSED, agent.id, always if is_due else never))
+        since = depth.oldest_at or (item.locked_out_since if only_publishes else None)
+        if depth.backlog or item.refusal.is_recent(inboxes.now):
+            findings.append(Finding(Reason.REFUSED, agent.id, since))
     return findings
 
 
@@ -68,26 +54,23 @@ def check_access(inboxes: InboxSet, *, only_due: bool) -> list[Finding]:
     Args:
         only_due: Skip the agents that may still be being set up. This saves most of the work.
     """
-    cutoff, unusual = inboxes.now - LONG_WAIT, inboxes.unusual_settings
-    wanted, due_ids = dict[bytes, set[bytes]](), set[bytes]()
+    cutoff, wanted = inboxes.now - LONG_WAIT, dict[bytes, set[bytes]]()
     for depth in inboxes.depths:
-        agent_id, projects = depth.recipient_id, _list_projects(depth)
-        settings = unusual.get(agent_id)
-        if not projects or (settings and settings.status is ClientStatus.REMOVED):
+        may_skip = only_due and (depth.total.oldest_at or inboxes.now) > cutoff
+        if may_skip and inboxes.get_settings(depth.recipient_id).may_claim:
             continue
-        if not_null(depth.total.oldest_at) <= cutoff or (settings and not settings.may_claim):
-            due_ids.add(agent_id)
-        if agent_id in due_ids or not only_due:
-            wanted[agent_id] = projects
+        if projects := _list_projects(depth):
+            wanted[depth.recipient_id] = projects
+    denied = _list_denied(inboxes, wanted)
+    totals = {depth.recipient_id: depth.total for depth in inboxes.depths} if denied else {}
     return [
         Finding(
-            Trouble.UNANSWERABLE
-            if inboxes.get_settings(id_).answered_by_people
-            else Trouble.ACCESS,
-            id_,
-            always if id_ in due_ids else never,
+            Reason.UNANSWERABLE if settings.answered_by_people else Reason.ACCESS,
+            agent_id,
+            totals[agent_id].oldest_at,
         )
-        for id_ in _list_denied(inboxes, wanted)
+        for agent_id in denied
+        if (settings := inboxes.get_settings(agent_id)).status is not ClientStatus.REMOVED
     ]
 
 
@@ -118,24 +101,23 @@ def _list_denied(inboxes: InboxSet, wanted: Mapping[bytes, set[bytes]]) -> list[
 
 def check_capacity(inboxes: InboxSet) -> list[Finding]:
     """Find the inboxes in which a project is at least 80% full, fullest first."""
-    server_limit, findings = context(inboxes.session).limits.max_pending, []
+    server_limit, shares = context(inboxes.session).limits.max_pending, dict[Finding, float]()
     for depth in inboxes.depths:
-        settings = inboxes.get_settings(agent_id := depth.recipient_id)
+        settings = inboxes.get_settings(depth.recipient_id)
         limit = min(settings.max_pending or server_limit, server_limit)
         may_be_full = depth.total.pending + depth.total.scheduled >= NEARLY_FULL * limit
         is_full = may_be_full and depth.unsettled >= NEARLY_FULL * limit
         if is_full and settings.status is not ClientStatus.REMOVED:
-            findings.append(
-                Finding(Trouble.FULL, agent_id, always, events=depth.unsettled, max_pending=limit)
-            )
-    return sorted(findings, key=lambda finding: -finding.events / finding.max_pending)
+            finding = Finding(Reason.FULL, depth.recipient_id, events=depth.unsettled)
+            shares[finding] = depth.unsettled / limit
+    return sorted(shares, key=lambda finding: -shares[finding])
 
 
 def check_callbacks(inboxes: InboxSet) -> list[Finding]:
-    """Find the agents with a callback that is paused or slowed down."""
+    """Find the agents with a callback that is paused, or is slowed down while events wait."""
     is_included = inboxes.includes(Callback.tenant_id, Callback.agent_id)
     return [
-        Finding(Trouble.CALLBACK, agent_id, always)
+        Finding(Reason.CALLBACK, agent_id)
         for agent_id in list_agents_with_failing_callback(inboxes.session, is_included)
         if inboxes.get_settings(agent_id).may_work
     ]
@@ -144,7 +126,7 @@ def check_callbacks(inboxes: InboxSet) -> list[Finding]:
 def check_pauses(inboxes: InboxSet) -> list[Finding]:
     """Find the paused inboxes that have pending events."""
     return [
-        Finding(Trouble.PAUSED, depth.recipient_id, always)
+        Finding(Reason.PAUSED, depth.recipient_id)
         for depth in inboxes.depths
         if (settings := inboxes.get_settings(depth.recipient_id)).paused
         and settings.status is ClientStatus.ACTIVE
@@ -152,28 +134,19 @@ def check_pauses(inboxes: InboxSet) -> list[Finding]:
     ]
 
 
-def check_outages(inboxes: InboxSet) -> list[Finding]:
-    """Find the agents that have reported an outage for 15 minutes, longest first."""
+def check_outages(inboxes: InboxSet, backlogs: Backlogs) -> list[Finding]:
+    """Find the agents that have work, and have reported an outage for 15 minutes, longest first."""
     outage, now = InboxOutage, inboxes.now
     query = (
-        select(outage.recipient_id, outage.started_at, outage.reported_at)
+        select(outage.recipient_id, outage.started_at)
         .where(inboxes.includes(outage.tenant_id, outage.recipient_id))
         .where(outage.started_at <= now - LONG_OUTAGE, outage.reported_at > now - MAX_REPORT_GAP)
         .order_by(outage.started_at)
     )
-    if not (rows := inboxes.session.execute(query).all()):
-        return []
-    busy = {depth.recipient_id for depth in inboxes.depths if depth.total.backlog}
-    awake = AwakePeriods(inboxes.session, now, [row.recipient_id for row in rows])
-
-    def is_due(agent_id: bytes, started_at: datetime, reported_at: datetime) -> bool:
-        is_since_sleep = reported_at >= awake.get_woke_at(agent_id) - PRESENCE_LAG
-        return is_since_sleep and awake.has_lasted(agent_id, started_at, LONG_OUTAGE)
-
     return [
-        Finding(Trouble.OUTAGE, id_, partial(is_due, id_, not_null(started_at), reported_at))
-        for id_, started_at, reported_at in rows
-        if id_ in busy and inboxes.get_settings(id_).may_work
+        Finding(Reason.OUTAGE, agent_id, started_at)
+        for agent_id, started_at in inboxes.session.execute(query).all()
+        if agent_id in backlogs and inboxes.get_settings(agent_id).may_work
     ]
 
 
@@ -181,43 +154,39 @@ def check_stuck_events(inboxes: InboxSet) -> list[Finding]:
     """Find the events that keep reporting an outage while others succeed. They use no attempts."""
     outage, event = InboxOutage, InboxEvent
     query = (
-        select(outage.recipient_id, event.event_id, event.first_claimed_at)
+        select(outage.recipient_id, event.first_claimed_at)
         .join_from(outage, event, event.event_id == outage.stuck_event_id)
         .where(inboxes.includes(outage.tenant_id, outage.recipient_id))
         .where(event.claimed_at > inboxes.now - MAX_REPORT_GAP)
         .where(event.state.not_in([state.value for state in ENDED_STATES]))
     )
-    rows = inboxes.session.execute(query).all()
-    awake = AwakePeriods(inboxes.session, inboxes.now, [row.recipient_id for row in rows])
     return [
-        Finding(
-            Trouble.STUCK,
-            agent_id,
-            partial(awake.has_lasted, agent_id, not_null(since), LONG_OUTAGE),
-            at=since,
-            event_id=event_id,
-        )
-        for agent_id, event_id, since in rows
+        Finding(Reason.STUCK, agent_id, since)
+        for agent_id, since in inboxes.session.execute(query).all()
         if inboxes.get_settings(agent_id).may_work
     ]
 
 
-def check_offline(inboxes: InboxSet, symptoms: Sequence[Finding]) -> list[Finding]:
-    """Find the offline agents whose pending events expire soon, or have a symptom that sleep explains.
+def check_offline(
+    inboxes: InboxSet, backlogs: Backlogs, symptoms: Sequence[Finding]
+) -> list[Finding]:
+    """Find the agents that may sleep, and whose absence explains their first symptom.
 
-    Only an expiry is urgent. An agent that polls every few minutes is not offline for long enough to
-    explain an overdue event.
+    A short absence explains expired leases. Only a long one explains overdue work, because an agent may
+    poll every few minutes.
     """
-    session, now = inboxes.session, inboxes.now
-    waiting = {depth.recipient_id: depth for depth in inboxes.depths if depth.pending_groups}
-    explained = [
-        each
-        for each in symptoms
-        if each.agent_id in waiting and (each.trouble is Trouble.OVERDUE or each.are_lapses)
+    now, first = inboxes.now, dict[bytes, Reason]()
+    for finding in symptoms:
+        first.setdefault(finding.agent_id, finding.reason)
+    with_pending = {depth.recipient_id for depth in inboxes.depths if depth.pending_groups}
+    candidates = [
+        agent_id
+        for agent_id, symptom in first.items()
+        if agent_id in with_pending
+        and _may_come_from_sleep(symptom, backlogs[agent_id])
+        and not inboxes.get_settings(agent_id).max_wait_seconds
     ]
-    timed = list_with_near_timers(inboxes) & waiting.keys() if waiting else set()
-    timed = {agent_id for agent_id in timed if _list_projects(waiting[agent_id])}
-    if not (candidates := timed.union(each.agent_id for each in explained)):
+    if not candidates:
         return []
     has_callback = select(Callback.callback_id).where(
         Callback.agent_id == Client.principal_id,
@@ -229,14 +198,15 @@ def check_offline(inboxes: InboxSet, symptoms: Sequence[Finding]) -> list[Findin
         .where(inboxes.includes(Client.tenant_id, Client.principal_id, candidates))
         .where(Client.status == ClientStatus.ACTIVE, is_away(now), ~has_callback.exists())
     )
-    may_poll = dict(session.execute(query).all())
-    expiries = load_near_expiries(session, sorted(timed & may_poll.keys()), now)
-    asleep = [
-        each.agent_id
-        for each in explained
-        if each.agent_id in may_poll and (each.are_lapses or not may_poll[each.agent_id])
-    ]
+    may_poll = dict(inboxes.session.execute(query).all())
     return [
-        Finding(Trouble.OFFLINE, id_, always if id_ in expiries else never, at=expiries.get(id_))
-        for id_ in dict.fromkeys([*sorted(expiries, key=expiries.__getitem__), *asleep])
+        Finding(Reason.OFFLINE, agent_id)
+        for agent_id in candidates
+        if agent_id in may_poll and (first[agent_id] is Reason.FAILING or not may_poll[agent_id])
     ]
+
+
+def _may_come_from_sleep(symptom: Reason, backlog: Backlog) -> bool:
+    if symptom is Reason.FAILING:
+        return 2 * sum(each.lapses for each in backlog.retries) > backlog.retry_count
+    return symptom is Reason.OVERDUE and not backlog.runs

@@ -6,7 +6,6 @@ tenant's unfinished events, and the page then uses those counts.
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -43,7 +42,7 @@ from restante.inbox.state.capacity import select_inbox_limit
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackStatus, Circuit
 from restante.models.inbox import (
     AgentRefusal,
     Inbox,
@@ -96,7 +95,7 @@ class InboxOverview:
     """An agent and the contents of its inbox.
 
     Attributes:
-        has_callback: The agent has an active callback that is not paused or slowed down.
+        has_callback: The agent has an active callback that is not paused, and holds back no event.
         callback_status: `active` if any of its callbacks is, or else `suspended`,
             `pending_approval` or `challenge_failed`. None if it has no such callback.
         counts: The events in each unfinished status, up to INBOX_COUNT_CAP + 1.
@@ -175,15 +174,6 @@ def load_overviews(
     return overviews
 
 
-def load_deepest(
-    session: Session, tenant_id: bytes, depths: Sequence[InboxDepth], now: datetime, *, limit: int
-) -> list[InboxOverview]:
-    """Return the overviews of those of a tenant's inboxes that have the most pending events."""
-    deepest = heapq.nsmallest(limit, depths, key=lambda d: (-d.total.pending, d.recipient_id))
-    agents = load_agents(session, tenant_id, [depth.recipient_id for depth in deepest])
-    return load_overviews(session, agents, now, deepest)
-
-
 def _load_first_pending(session: Session, values: Sequence[Values]) -> list[Sequence[PendingGroup]]:
     return [
         [PendingGroup(*row[: len(PendingGroup._fields)]) for row in rows]
@@ -208,7 +198,7 @@ def _build_overview(
     return InboxOverview(
         agent=agent,
         streams=row.streams,
-        has_callback=bool(row.has_callback),
+        has_callback=bool(row.has_callback or (row.has_unpaused_callback and not has_work)),
         callback_status=row.callback_status,
         counts=counts,
         pending_groups=groups,
@@ -284,6 +274,10 @@ _OVERVIEW = RepeatedSelect(
         _count(select_in_states(State.QUARANTINED).where(_IS_INBOX)).label("quarantined"),
         _count(_select_streams(_RECIPIENT, bindparam("alive"))).label("streams"),
         has_active_callback(_RECIPIENT).label("has_callback"),
+        exists()
+        .where(Callback.agent_id == _RECIPIENT, Callback.status == CallbackStatus.ACTIVE)
+        .where(Callback.circuit != Circuit.OPEN)
+        .label("has_unpaused_callback"),
         select(Callback.status)
         .where(Callback.agent_id == _RECIPIENT, Callback.status.not_in(("rejected", "removed")))
         .order_by(Callback.status != "active", Callback.status.desc())

@@ -12,12 +12,14 @@ from sqlalchemy.orm import Session
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback, CallbackMode
 from restante.models.inbox import AgentRefusal, Presence, RefusalCause
-from restante.notifications.presence import CREDENTIAL_CAUSES
+from restante.notifications.presence import CREDENTIAL_CAUSES, REFUSAL_MINUTES, read_refused_minutes
 
 IDLE_REFUSAL_LIFETIME = timedelta(days=1)
 """How long a refusal is shown while no event waits. A client that was retired never ends one."""
 RESTART_TIME = timedelta(minutes=5)
 """A deployment or a reboot interrupts a client for less than this."""
+MIN_REFUSED_MINUTES = 3
+"""A service has the symptom "refused" if its publishes were refused in this many recent minutes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,10 +47,11 @@ class RefusedClient:
     refusal: CurrentRefusal
     ended_at: datetime | None
 
-    def is_locked_out(self, now: datetime) -> bool:
-        """Return whether the client has had no success for longer than a restart takes."""
+    @property
+    def locked_out_since(self) -> datetime:
+        """The client's last success, or a time long ago if it has had none."""
         seen_at = self.client.last_seen_at if self.refusal.cause in CREDENTIAL_CAUSES else None
-        return all(now - at >= RESTART_TIME for at in (self.ended_at, seen_at) if at)
+        return max(filter(None, (self.ended_at, seen_at)), default=datetime.min)
 
 
 def list_refused(session: Session, tenant_id: bytes, kind: PrincipalKind) -> list[RefusedClient]:
@@ -66,6 +69,28 @@ def list_refused_services(session: Session, tenant_id: bytes, now: datetime) -> 
     return [item for item in refused if item.refusal.is_recent(now)]
 
 
+def list_refused_senders(
+    session: Session, now: datetime, tenant_id: bytes | None = None
+) -> list[Client]:
+    """Return the active services whose publishes keep being refused, most recently refused first.
+
+    Without `tenant_id`, return those of all tenants. Each one's `presence` has the last error.
+    """
+    query = _REFUSED_SENDERS.where(Presence.refused_at > now - timedelta(minutes=REFUSAL_MINUTES))
+    if tenant_id is not None:
+        query = query.where(Presence.tenant_id == tenant_id)
+    ids = [
+        row.recipient_id
+        for row in session.execute(query)
+        if read_refused_minutes(row, now).bit_count() >= MIN_REFUSED_MINUTES
+    ]
+    if not ids:
+        return []
+    is_active = Client.principal_id.in_(ids), Client.status == ClientStatus.ACTIVE
+    services = session.scalars(select(Client).where(*is_active))
+    return sorted(services, key=lambda service: ids.index(service.id))
+
+
 def select_delivered_at(agent_id: Any) -> ColumnElement[Any]:
     """Select when a callback of the agent last accepted an event, which the server claimed for it."""
     return (
@@ -76,6 +101,9 @@ def select_delivered_at(agent_id: Any) -> ColumnElement[Any]:
     )
 
 
+_REFUSED_SENDERS = select(
+    Presence.recipient_id, Presence.refused_at, Presence.refused_minutes
+).order_by(Presence.refused_at.desc())
 _POLLED_AT = (
     select(Presence.polled_at)
     .where(Presence.recipient_id == AgentRefusal.recipient_id)

@@ -23,7 +23,8 @@ from restante.models.types import not_null
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import load_enabled_answerers
 from restante.reporting.events.event_detail import EventSummary, summarize_event
-from restante.reporting.inboxes.waits import Wait, WaitReason
+from restante.reporting.inboxes.reasons import Reason
+from restante.reporting.inboxes.waits import Wait
 from restante.storage.clock import format_timestamp
 
 
@@ -58,27 +59,27 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
     """Return the details of a wait in one of the tenant's inboxes."""
     details, event, agent = WaitDetails(wait), wait.first, wait.facts.agent
     match wait.reason:
-        case WaitReason.SCHEDULE:
+        case Reason.SCHEDULE:
             producer = orjson.loads(event.envelope)["producer"]
             details.may_be_loop = producer["kind"] == PrincipalKind.SOURCE
-        case WaitReason.ANSWER:
+        case Reason.ANSWER:
             question = lookup.get_event(session, not_null(event.question_id), StoredRow)
             details.other = summarize_event(question, wait.facts.summary.now)
             details.asked = load_agent(session, tenant_id, question.recipient_id)
-        case WaitReason.PERSON | WaitReason.ACCESS if agent.answered_by_people:
+        case Reason.PERSON | Reason.ACCESS if agent.answered_by_people:
             details.asked = agent
-        case WaitReason.RETRY:
+        case Reason.RETRY:
             error = failures.load_last_failure(session, event.event_id).error
             if error and error["at"] >= format_timestamp(event.claimed_at):
                 details.error = error
-        case WaitReason.ORDERING_KEY if head_id := _find_head(session, event):
+        case Reason.ORDERING_KEY if head_id := _find_head(session, event):
             head = lookup.get_event(session, head_id, StoredRow)
             details.other = summarize_event(head, wait.facts.summary.now)
-        case WaitReason.ACCESS | WaitReason.AGENT:
+        case Reason.ACCESS | Reason.AGENT:
             details.has_lost_lease = bool(list_lost(session, [event]))
             projects = load_projects(session, tenant_id).values()
             details.project = next(p.slug for p in projects if p.id == event.project_id)
-            needed = {ProjectScope(slug, ScopeAction.CLAIM) for slug in (details.project, "*")}
+            needed = list_claim_scopes(details.project)
             details.is_granted = not needed.isdisjoint(get_grants(session, agent.id))
             details.narrow_logins = [
                 login.label
@@ -89,6 +90,11 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
     if details.asked and details.asked.answered_by_people:
         details.answerers = load_enabled_answerers(session, [details.asked])[details.asked.id]
     return details
+
+
+def list_claim_scopes(project: str) -> set[ProjectScope]:
+    """Return the scopes of which an agent needs one to claim in a project, given its slug."""
+    return {ProjectScope(slug, ScopeAction.CLAIM) for slug in (project, "*")}
 
 
 def _find_head(session: Session, event: StoredRow) -> bytes | None:

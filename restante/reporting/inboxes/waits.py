@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
-from enum import StrEnum, auto
 from itertools import chain
 from typing import Any
 
@@ -28,31 +27,38 @@ from restante.inbox.reading.receipts import Receipt, get_receipt
 from restante.inbox.reading.summary import InboxSummary, SummaryQuery, refresh_summaries
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.inbox.state.timers import run_due
-from restante.lifecycle import PENDING_STATES, State, Status, awaits_answer, effective_state
+from restante.lifecycle import (
+    PENDING_STATES,
+    State,
+    Status,
+    awaits_answer,
+    effective_state,
+    find_wait_start,
+)
 from restante.models.accounts import Client, ClientStatus
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.questions.answerers import load_enabled_answerers
 from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
+from restante.reporting.inboxes.reasons import Reason
 from restante.storage.repeated_select import RepeatedSelect
 
-
-class WaitReason(StrEnum):
-    """The values of `waiting_for`. docs/reference/event-statuses.md describes each."""
-
-    SCHEDULE = auto()
-    ANSWER = auto()
-    RETRY = auto()
-    ORDERING_KEY = auto()
-    PERSON = auto()
-    ACCESS = auto()
-    PAUSED = auto()
-    THROTTLED = auto()
-    IN_FLIGHT = auto()
-    OUTAGE = auto()
-    CALLBACK = auto()
-    AGENT = auto()
+WAITING_FOR = (
+    Reason.SCHEDULE,
+    Reason.ANSWER,
+    Reason.RETRY,
+    Reason.ORDERING_KEY,
+    Reason.PERSON,
+    Reason.ACCESS,
+    Reason.PAUSED,
+    Reason.THROTTLED,
+    Reason.IN_FLIGHT,
+    Reason.OUTAGE,
+    Reason.CALLBACK,
+    Reason.AGENT,
+)
+"""The values of `waiting_for`. docs/reference/event-statuses.md describes each."""
 
 
 @dataclass(slots=True)
@@ -98,7 +104,7 @@ class Wait:
         count: Their number. It may be too low if the inbox has more than `INBOX_COUNT_CAP` events.
     """
 
-    reason: WaitReason
+    reason: Reason
     facts: InboxFacts
     first: StoredRow
     count: int = 1
@@ -108,8 +114,18 @@ class Wait:
         """When the first event became available, or when its delay will end."""
         return self.first.not_before or self.first.available_at
 
+    @property
+    def waits_since(self) -> datetime | None:
+        """When the first event began to wait for its agent, or None if its wait is a chosen one."""
+        return find_wait_start(self.first, self.facts.summary.now)
 
-def decide_reason(event: StoredRow, facts: InboxFacts) -> WaitReason | None:
+    @property
+    def is_chosen(self) -> bool:
+        """Whether the events wait for an answer, or for a time that their sender or handler chose."""
+        return self.waits_since is None
+
+
+def decide_reason(event: StoredRow, facts: InboxFacts) -> Reason | None:
     """Return the first reason that applies to an event, or None if it does not wait."""
     agent, summary = facts.agent, facts.summary
     state, hook = effective_state(event, summary.now), facts.access.callbacks.get(event.project_id)
@@ -117,19 +133,19 @@ def decide_reason(event: StoredRow, facts: InboxFacts) -> WaitReason | None:
         return None
     has_access = facts.access.allows(event.project_id)
     applies = {
-        WaitReason.SCHEDULE: state is State.SCHEDULED,
-        WaitReason.ANSWER: awaits_answer(event),
-        WaitReason.RETRY: state is State.DELAYED,
-        WaitReason.ORDERING_KEY: state is State.WAITING,
-        WaitReason.PERSON: agent.answered_by_people and has_access,
-        WaitReason.ACCESS: not has_access,
-        WaitReason.PAUSED: summary.paused,
-        WaitReason.THROTTLED: summary.throttled_until is not None,
-        WaitReason.IN_FLIGHT: summary.allowance <= 0,
-        WaitReason.OUTAGE: facts.has_outage,
-        WaitReason.CALLBACK: hook is not None and not _is_working(hook),
+        Reason.SCHEDULE: state is State.SCHEDULED,
+        Reason.ANSWER: awaits_answer(event),
+        Reason.RETRY: state is State.DELAYED,
+        Reason.ORDERING_KEY: state is State.WAITING,
+        Reason.PERSON: agent.answered_by_people and has_access,
+        Reason.ACCESS: not has_access,
+        Reason.PAUSED: summary.paused,
+        Reason.THROTTLED: summary.throttled_until is not None,
+        Reason.IN_FLIGHT: summary.allowance <= 0,
+        Reason.OUTAGE: facts.has_outage,
+        Reason.CALLBACK: hook is not None and not _is_working(hook),
     }
-    return next((reason for reason in applies if applies[reason]), WaitReason.AGENT)
+    return next((reason for reason in applies if applies[reason]), Reason.AGENT)
 
 
 def get_receipt_with_reason(session: Session, producer: Principal, event_id: bytes) -> Receipt:
@@ -147,20 +163,9 @@ def find_wait(session: Session, tenant_id: bytes, event_id: bytes) -> Wait | Non
     """Return why one of a tenant's events waits, or None if it is not scheduled or pending."""
     event = lookup.get_event(session, event_id, StoredRow)
     agent = load_agent(session, tenant_id, event.recipient_id)
-    return explain_waits(session, tenant_id, [(agent, event.row)])[0]
-
-
-def explain_waits(
-    session: Session, tenant_id: bytes, events: Sequence[tuple[Client, StoredRow]]
-) -> list[Wait | None]:
-    """Return what `find_wait` would for each of some events, which belong to different agents."""
-    found = zip(
-        events, _load_facts(session, tenant_id, [agent for agent, _ in events]), strict=True
-    )
-    return [
-        Wait(reason, facts, row) if (reason := decide_reason(row, facts)) else None
-        for (_, row), facts in found
-    ]
+    (facts,) = _load_facts(session, tenant_id, [agent])
+    reason = decide_reason(event.row, facts)
+    return Wait(reason, facts, event.row) if reason else None
 
 
 def list_waits(
@@ -169,17 +174,18 @@ def list_waits(
     """Group the waiting events of a tenant's inboxes by reason, by agent id.
 
     The main reason comes first. That is the most common one, but an ordering key only passes on the
-    reason of its head, and a schedule holds nothing up.
+    reason of its head, and a chosen wait holds nothing up.
     """
     waits: dict[bytes, list[Wait]] = {item.agent.id: [] for item in inboxes}
     busy = [i for i in inboxes if i.counts[Status.PENDING] or i.counts[Status.SCHEDULED]]
     groups = _load_groups(session, busy)
     for facts in _load_facts(session, tenant_id, [item.agent for item in busy]):
-        by_reason = dict[WaitReason, Wait]()
+        merged = dict[tuple[Reason, bool], Wait]()
         for row, count in groups[facts.agent.id]:
             if reason := decide_reason(row, facts):
-                by_reason.setdefault(reason, Wait(reason, facts, row, 0)).count += count
-        waits[facts.agent.id] = sorted(by_reason.values(), key=_rank)
+                wait = Wait(reason, facts, row, 0)
+                merged.setdefault((reason, wait.is_chosen), wait).count += count
+        waits[facts.agent.id] = sorted(merged.values(), key=_rank)
     return waits
 
 
@@ -242,8 +248,9 @@ def _build_row(columns: Sequence[Any]) -> StoredRow:
     return StoredRow(*columns[: len(fields(StoredRow))])
 
 
-def _rank(wait: Wait) -> tuple[bool, bool, int]:
-    return wait.reason is WaitReason.SCHEDULE, wait.reason is WaitReason.ORDERING_KEY, -wait.count
+def _rank(wait: Wait) -> tuple[bool, bool, bool, int]:
+    is_scheduled, is_behind = wait.reason is Reason.SCHEDULE, wait.reason is Reason.ORDERING_KEY
+    return is_scheduled, is_behind, wait.is_chosen, -wait.count
 
 
 def _load_facts(session: Session, tenant_id: bytes, agents: Sequence[Client]) -> list[InboxFacts]:

@@ -2,5 +2,5 @@
 
 `depths` measures inboxes, `arrivals` counts their new events, and `counters` buffers completions
 and failures. `inbox_history` and `tenant_history` store the results in the time slots that `slots`
-defines. `series` turns the history into chart points, and `drain` estimates the time to drain.
+defines. `series` turns the history into chart points. `progress` tracks handled and missed events.
 """

@@ -24,6 +24,7 @@ from restante.models.stats import (
     InboxHistory,
     TenantHistory,
 )
+from restante.reporting.stats.progress import NO_PROGRESS, Progress, read_progress, save_progress
 from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
 from restante.storage.clock import database_now
 from restante.storage.lookups import load_tenant_ids
@@ -38,6 +39,8 @@ _COUNTER_BY_METRIC = {
     EngineMetric.QUARANTINED: "newly_quarantined",
     EngineMetric.EXPIRED: "expired",
     EngineMetric.CALLBACK_TRIED: "webhook_errors",  # It has a source only if it failed.
+    EngineMetric.ASKED: None,  # These two only change the progress.
+    EngineMetric.MISSED_SECONDS: None,
 }
 
 
@@ -54,6 +57,7 @@ class ActivityCounts:
         webhook_errors: Failed deliveries of events. Most of them use up no attempt.
         expired: Events that reached their deadline or the end of their retention.
         latencies: The completed events by the time since their creation. Only tenants store them.
+        progress: When events were last handled or missed. It is stored apart from the history.
     """
 
     arrived: int = 0
@@ -64,12 +68,14 @@ class ActivityCounts:
     webhook_errors: int = 0
     expired: int = 0
     latencies: list[int] = field(default_factory=lambda: [0] * len(LATENCY_COLUMNS))
+    progress: Progress = field(default=NO_PROGRESS, compare=False)
 
     def add(self, other: ActivityCounts) -> None:
         """Add another set of counts to this one."""
         for name in COUNTER_COLUMNS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.latencies = [a + b for a, b in zip(self.latencies, other.latencies, strict=True)]
+        self.progress = self.progress.merge(other.progress)
 
     def latency_seconds(self, share: float) -> float | None:
         """Estimate a latency percentile, given from 0 to 1. Return None if nothing was completed.
@@ -113,10 +119,13 @@ class CounterBuffer:
         """Count the measurements that belong in the history. This is an `on_metrics` hook."""
         with self._lock:
             for metric, _, occurrences, durations, source in measurements:
-                if source is None or (name := _COUNTER_BY_METRIC.get(metric)) is None:
+                if source is None or metric not in _COUNTER_BY_METRIC:
                     continue
                 minute = source.at.replace(second=0, microsecond=0)
                 counts = self._counts[CounterKey(source.recipient_id, source.project_id, minute)]
+                counts.progress = counts.progress.merge(read_progress(metric, source.at, durations))
+                if (name := _COUNTER_BY_METRIC[metric]) is None:
+                    continue
                 setattr(counts, name, getattr(counts, name) + (len(durations) or occurrences))
                 for seconds in durations:
                     counts.latencies[bisect_left(LATENCY_BUCKETS_MS, seconds * 1000)] += 1
@@ -140,7 +149,8 @@ class CounterBuffer:
 def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) -> list[bytes]:
     """Add counts to the history of inboxes, projects and tenants. Return the inboxes that exist."""
     tenant_ids = load_tenant_ids(session, sorted({key.recipient_id for key in counts}))
-    by_inbox = {key: value for key, value in counts.items() if key.recipient_id in tenant_ids}
+    existing = {key: value for key, value in counts.items() if key.recipient_id in tenant_ids}
+    by_inbox = {key: value for key, value in existing.items() if value != ActivityCounts()}
     by_tenant: defaultdict[_OwnerKey, ActivityCounts] = defaultdict(ActivityCounts)
     for (recipient_id, project_id, minute), value in by_inbox.items():
         by_tenant[tenant_ids[recipient_id], project_id, minute].add(value)
@@ -152,7 +162,19 @@ def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) ->
     upsert(
         session, TenantHistory.__table__, tenant_rows, added=(*COUNTER_COLUMNS, *LATENCY_COLUMNS)
     )
+    save_progress(session, _merge_progress(existing), tenant_ids)
     return list(tenant_ids)
+
+
+def _merge_progress(counts: Mapping[CounterKey, ActivityCounts]) -> dict[bytes, Progress]:
+    """Return the progress of the inboxes that have any, by inbox id."""
+    merged = dict[bytes, Progress]()
+    for key, value in counts.items():
+        if value.progress != NO_PROGRESS:
+            merged[key.recipient_id] = value.progress.merge(
+                merged.get(key.recipient_id, NO_PROGRESS)
+            )
+    return merged
 
 
 _OwnerKey = tuple[bytes, bytes, datetime]

@@ -73,8 +73,9 @@ class PendingGroup(NamedTuple):
     Attributes:
         first_id: The id of the event with the lowest sequence number.
         oldest_at: When that event became available.
-        first_has_failed: That event is waiting for a retry.
-        first_was_postponed: That event's wait has not counted all the time since `oldest_at`.
+        first_failures: The attempts that it has used, if it waits for a retry, and otherwise 0.
+        first_waits_since: Its `waiting_since`.
+        first_awaits_answer: It has asked a question that has not ended.
     """
 
     project_id: bytes
@@ -82,17 +83,19 @@ class PendingGroup(NamedTuple):
     events: int
     first_id: bytes
     oldest_at: datetime
-    first_has_failed: bool
-    first_was_postponed: bool
+    first_failures: int
+    first_waits_since: datetime | None
+    first_awaits_answer: bool
 
 
 FIRST_EVENT_COLUMNS = (
     InboxEvent.event_id,
     InboxEvent.available_at,
-    HAS_FAILED.label("has_failed"),
-    (InboxEvent.waiting_since.is_not(None) | AWAITS_ANSWER).label("was_postponed"),
+    case((HAS_FAILED, InboxEvent.attempts), else_=0).label("failures"),
+    InboxEvent.waiting_since,
+    AWAITS_ANSWER.label("awaits_answer"),
 )
-"""The columns for the last four fields of `PendingGroup`."""
+"""The columns for the last five fields of `PendingGroup`."""
 
 
 @dataclass(slots=True)
@@ -158,7 +161,7 @@ def _build_depth(recipient_id: bytes, tenant_id: bytes, rows: Iterable[Any]) -> 
     """Add up an inbox's rows in lists, which takes half the time of `sum_depths`."""
     projects, groups = dict[bytes, list[Any]](), []
     for row in rows:
-        project_id, state, events, _, oldest_at, _, _ = row
+        project_id, state, events, _, oldest_at, _, _, _ = row
         values = projects.setdefault(project_id, [*EMPTY])
         values[_FIELD_BY_STATE[state]] += events
         if state in PENDING_STATES:

@@ -18,7 +18,7 @@ from restante.models.database import CommitMark
 from restante.models.inbox import Presence
 from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.outboxes import OutboxReport
-from restante.models.stats import ArrivalMark, InboxHistory, Sample, TenantHistory
+from restante.models.stats import ArrivalMark, InboxHistory, InboxProgress, Sample, TenantHistory
 
 MARK_RETENTION = timedelta(days=7)
 
@@ -30,6 +30,7 @@ _DISPOSABLE_TABLES = frozenset(
             Sample.__table__,
             TenantHistory.__table__,
             InboxHistory.__table__,
+            InboxProgress.__table__,
             ArrivalMark.__table__,
             CommitMark.__table__,
             OutboxReport.__table__,

@@ -43,7 +43,7 @@ def test_console_shows_the_escaped_reason_and_the_sender_gets_none(
     path = f"events/{event['event_id']}"
     for url in ("/overview", f"/inboxes/{alice.id}", f"/assignments/{assignment_id}", f"/{path}"):
         page = visit(world, url).page
-        assert page.one("q").text == OUTAGE_REASON
+        assert {quote.text for quote in page.all("q")} == {OUTAGE_REASON}
         assert "which is offline" not in page.text
     assert "Released during an outage, without using an attempt (2 times)" in page.text
     assert "Outage" in visit(world, "/inboxes").page.one("tbody").text

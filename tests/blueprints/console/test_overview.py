@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,9 +10,8 @@ from sqlalchemy import update
 
 from restante.models.accounts import Client
 from restante.models.members import Role
-from restante.reporting.inboxes.queues import LONG_WAIT
-from restante.storage.clock import database_now
-from tests.blueprints.console.support.browser import Browser, signed_in
+from restante.reporting.inboxes.backlogs import LONG_WAIT
+from tests.blueprints.console.support.browser import Browser, signed_in, visit
 from tests.blueprints.console.support.pages import alert_titles, figures
 from tests.blueprints.support.events import quarantine_events
 from tests.support.jobs import make_job
@@ -136,19 +134,17 @@ def test_minor_causes_share_one_alert(world: World, alice: Caller, bob: Caller) 
     ]
 
 
-def test_offline_agent_needs_attention_only_if_an_event_is_old_or_expires(
+def test_coming_expiry_is_shown_for_an_event_that_has_waited_a_day(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    expires_at = world.state.database.run(database_now) + timedelta(seconds=4_000)
-    alice.publish(bob, expires_at=f"{expires_at.isoformat()}Z")
-    world.pass_time(300)
-    browser = signed_in(world)
-    browser.get("/overview")
-    assert alert_titles(browser) == []
-    world.pass_time(200)
-    browser.get("/overview")
-    assert alert_titles(browser) == ["bob is offline and has pending events"]
-    assert "An event expires in 58" in browser.page.one("section", id="alerts").text
+    alice.publish(bob, expires_in_seconds=25 * 3_600)
+    bob.publish(alice, expires_in_seconds=24 * 3_600 + 1_800)
+    world.pass_time(23.9 * 3_600)
+    assert "expires in" not in visit(world, "/overview").page.text
+    world.pass_time(0.2 * 3_600 + 30)
+    alerts = visit(world, "/overview").page.one("section", id="alerts").text
+    assert "An event expires in 53 min" in alerts
+    assert "An event expires in 23 min" in alerts
 
 
 def test_figures_follow_the_project_filter_and_link_to_lists(

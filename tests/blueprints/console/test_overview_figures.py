@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from restante.reporting.inboxes.queues import LONG_WAIT
+from restante.reporting.inboxes.backlogs import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.pages import alert_titles, figures
 from tests.blueprints.support.events import try_settle
@@ -47,7 +47,7 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
 def test_capped_count_of_retries_is_shown_as_a_minimum(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.reporting.inboxes.queues.SCAN_LIMIT", 2)
+    monkeypatch.setattr("restante.reporting.inboxes.backlogs.SCAN_LIMIT", 2)
     for _ in range(3):
         alice.publish(bob)
     for event in bob.claim():

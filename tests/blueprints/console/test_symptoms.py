@@ -184,7 +184,7 @@ def test_scheduled_event_is_overdue_if_maintenance_has_stopped(
 
 def test_expired_events_are_shown_for_a_day(world: World, ci: Caller, bob: Caller) -> None:
     publish(ci, bob, 10, expires_in_seconds=30)
-    assert "An event expires in" in read_notice(world, bob)
+    assert list_alerts(world) == []
     run_timers(world, 31)
     save_history(world)
     assert (
@@ -231,9 +231,9 @@ def test_inbox_with_several_troubles_has_one_row_and_one_notice(
 def test_sample_counts_the_inboxes_with_each_symptom(
     world: World, ci: Caller, alice: Caller, bob: Caller
 ) -> None:
-    ci.publish(alice, expires_in_seconds=30)
+    ci.publish(alice, expires_in_seconds=70 * HOUR)
     ci.publish(alice)
-    run_timers(world, 23.9 * HOUR)
+    run_timers(world, 71.9 * HOUR)
     publish(ci, bob, 5)
     settle_all(bob, "release", error=ERROR)
     world.pass_time(HOUR / 2)
@@ -247,4 +247,5 @@ def test_sample_counts_the_inboxes_with_each_symptom(
         'inboxes_with_symptom{symptom="overdue",urgent="false"} 0.0',
         'inboxes_with_symptom{symptom="overdue",urgent="true"} 1.0',
         'inboxes_with_symptom{symptom="dropped",urgent="false"} 1.0',
+        'inboxes_with_symptom{symptom="refused",urgent="true"} 0.0',
     ]

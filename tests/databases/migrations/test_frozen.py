@@ -59,6 +59,7 @@ CHECKSUMS = {
     "0025": {"sqlite": "a2bd40b066083b65", "mysql": "27bf83e0faf99c9a"},
     "0026": {"sqlite": "27d24f3d76cb935d", "mysql": "2aae405870ec90c2"},
     "0027": {"sqlite": "7182110a6e42aecc", "mysql": "98159f5b5cecacb2"},
+    "0028": {"sqlite": "f5fe843f55afcfe4", "mysql": "e1c2ef61c1aef581"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

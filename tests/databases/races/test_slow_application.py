@@ -27,7 +27,7 @@ from restante.inbox.state.cancel import cancel_waiting
 from restante.lifecycle import State
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.restore import restore_inboxes
-from restante.reporting.inboxes.queues import load_near_expiries
+from restante.reporting.inboxes.backlogs import load_near_expiries
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.group_commit import GroupCommitter, Postponed

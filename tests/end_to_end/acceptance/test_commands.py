@@ -124,6 +124,11 @@ def test_agent_update_changes_only_the_given_settings(sqlite_command: RestanteCo
     assert (bob["a2a"], bob["capabilities"], bob["description"]) == (False, ["ship"], "Packs.")
     assert created["card_url"] in sqlite_command.text(*update, "bob", "--a2a")
     assert sqlite_command.run(*update, "bob").returncode == 2
+    assert (
+        sqlite_command.json(*update, "bob", "--max-wait-seconds", "300")["max_wait_seconds"] == 300
+    )
+    assert "300<=x<=2592000" in sqlite_command.run(*update, "bob", "--max-wait-seconds", "5").stderr
+    assert sqlite_command.json(*update, "bob", "--no-max-wait-seconds")["max_wait_seconds"] is None
 
 
 def test_commands_print_the_url_of_the_local_server(

@@ -73,7 +73,7 @@ class Company:
             assert not result.get("corrected"), name
         for alert in self.database.run(partial(list_alert_items, member=self.person)):
             # The overview says that the laptop is closed, which is true and notifies nobody.
-            assert alert.topic in ("offline", "overdue")
+            assert alert.heading in ("Offline with pending events", "Events overdue")
             assert (alert.name, alert.is_due) == ("laptop", False)
         self.wake(self.clerk)
 

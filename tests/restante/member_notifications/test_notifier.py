@@ -9,12 +9,13 @@ from datetime import timedelta
 from unittest.mock import Mock
 
 import pytest
+from sqlalchemy import update
 
 from restante.accounts.suspension import save_status
 from restante.accounts.tenants import load_tenant
 from restante.member_notifications import items, notifier
 from restante.member_notifications.channels import find_channel
-from restante.member_notifications.history import FORGET_SECONDS, MAX_WAITS
+from restante.member_notifications.history import MAX_WAITS
 from restante.member_notifications.messages import build_message
 from restante.member_notifications.notifier import MemberNotifier
 from restante.members.accounts import deactivate_member
@@ -23,7 +24,8 @@ from restante.models.members import MemberChannel
 from restante.models.types import not_null
 from restante.operations.clock_repair import reset_column
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
-from restante.reporting.inboxes.causes import CAUSE_TEXTS
+from restante.reporting.alerts.alert import Problem
+from restante.reporting.inboxes.reasons import REASON_TEXTS
 from restante.storage.clock import database_now
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from tests.restante.member_notifications.receiver import URL
@@ -126,18 +128,55 @@ def test_event_that_always_fails_causes_one_message(team: Team) -> None:
 def test_each_cause_is_reported_once_whatever_its_rank(team: Team) -> None:
     for reason in ("red", "green", "blue", "black", "red", "green"):
         team.quarantine(reason)
-        team.run(2)
+        team.run(2, seconds=86_400)
     assert team.receiver.titles == [ONE_ALERT] * 4
 
 
-def test_problem_is_reported_again_only_after_it_was_gone_for_a_while(team: Team) -> None:
-    for gap, expected in ((0, 1), (60, 1), (FORGET_SECONDS, 2)):
-        pass_time(team.database, gap)
-        event_id = team.quarantine()
-        team.run()
-        assert len(team.receiver.requests) == expected
-        team.worker.discard(event_id)
-        team.run(1)
+def test_problem_that_returns_soon_is_reported_after_15_minutes(team: Team) -> None:
+    event_id = team.quarantine()
+    team.run()
+    team.worker.discard(event_id)
+    team.run(4)
+    team.quarantine()
+    team.run(8)
+    assert team.receiver.titles == [ONE_ALERT]
+    team.run(6)
+    assert team.receiver.titles == [ONE_ALERT] * 2
+
+
+def test_new_wordings_of_an_error_cause_few_messages(team: Team) -> None:
+    for city in [
+        "Oslo",
+        "Lima",
+        "Rome",
+        "Bern",
+        "Riga",
+        "Doha",
+        "Baku",
+        "Kyiv",
+        "Suva",
+        "Apia",
+        "Male",
+        "Juba",
+        "Lome",
+        "Dili",
+        "Nuuk",
+    ]:
+        team.quarantine(f"No warehouse in {city}")
+        team.run(2)
+    assert team.receiver.titles == [ONE_ALERT] * 2
+    team.run(2, seconds=1_800)
+    team.run(2)
+    assert team.receiver.titles == [ONE_ALERT] * 3
+
+
+def test_history_of_an_earlier_release_is_kept(team: Team) -> None:
+    question = team.questions.publish()
+    reported = {f"Open questions:{question.event_id.hex()}": None, "offline:agt_1": 1.0}
+    history = json.dumps({"reported": reported, "pending": [], "waits": 0}).encode()
+    team.database.run(lambda s: s.execute(update(MemberChannel).values(history=history)))
+    team.run()
+    assert team.receiver.titles == []
 
 
 def test_failed_message_is_retried_with_backoff(team: Team) -> None:
@@ -246,9 +285,13 @@ def test_names_cannot_mention_anyone_in_slack(team: Team) -> None:
 
 def test_longest_message_fits_in_ntfy() -> None:
     name = "\N{POSTBOX}" * 180
-    labels = [f"Offline with pending events ({' '.join(text)})" for text in CAUSE_TEXTS.values()]
+    warning = "An event expires within an hour."
+    labels = [
+        f"Events overdue ({warning} {text.sentence} {text.remedy})"
+        for text in REASON_TEXTS.values()
+    ]
     labels.sort(key=len, reverse=True)
-    found = [items.Item(label, str(n), f"{name}{n}") for label in labels for n in range(20)]
+    found = [Problem(label, str(n), name=f"{name}{n}") for label in labels for n in range(20)]
     message = build_message(Mock(tenant_name=name), found, {item.key for item in found}, CONSOLE)
     assert len("\n".join([*message.lines, message.link]).encode()) < 4_096
 

@@ -46,7 +46,7 @@ def test_night_of_dark_wakes_sends_only_the_question(team: Team, max_attempts: i
         see_agent(team, Activity.STREAM)
         wait(team, 360)
     assert team.receiver.titles == [ONE_QUESTION]
-    wait(team, 21 * HOUR)
+    wait(team, 69 * HOUR)
     (_, message) = team.receiver.bodies
     assert "Events overdue (No worker is connected. Start a worker, or wake" in message
     assert ("Events quarantined" in message) == (max_attempts == 1)
@@ -65,9 +65,13 @@ def test_quarantine_that_an_awake_agent_does_not_undo_is_reported_once(team: Tea
         assert team.receiver.titles == [ONE_ALERT]
 
 
-def test_offline_agent_is_reported_before_an_event_expires(team: Team) -> None:
-    team.worker.publish(expires_at=team.database.run(database_now) + timedelta(hours=3))
-    wait(team, 1.5 * HOUR)
+@pytest.mark.parametrize(("hours", "titles"), [(3, []), (24, []), (30, [ONE_ALERT])])
+def test_coming_expiry_is_reported_for_an_event_that_has_waited_a_day(
+    team: Team, hours: int, titles: list[str]
+) -> None:
+    team.worker.publish(expires_at=team.database.run(database_now) + timedelta(hours=hours))
+    wait(team, (hours - 1.5) * HOUR)
     assert team.receiver.titles == []
     wait(team, HOUR)
-    assert team.receiver.titles == [ONE_ALERT]
+    assert team.receiver.titles == titles
+    assert all("An event expires within an hour." in body for body in team.receiver.bodies)

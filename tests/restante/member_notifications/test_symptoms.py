@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import count
+from typing import Any
 
 import pytest
 
@@ -11,7 +12,7 @@ from restante.notifications.presence import write_presence
 from restante.reporting.stats.counters import CounterBuffer
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.member_notifications.team import ONE_ALERT, Team
-from tests.restante.reporting.operators import list_diagnoses
+from tests.restante.reporting.operators import list_findings
 from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
 
@@ -71,7 +72,7 @@ def test_fifty_failing_inboxes_cause_one_message_after_five_minutes(team: Team, 
         publish(agent, 5)
     run(4, fail_all, agents, step=2)
     assert team.receiver.titles == []
-    assert [each.trouble for each in list_diagnoses(team.worker)] == ["failing"] * 50
+    assert list(list_findings(team.worker).values()) == [["failing"]] * 50
     for group in (agents[:10], agents[10:]):  # They make their next request at different times.
         run(4, fail_all, group, step=2)
     assert team.receiver.titles == ["50 new items need attention"]
@@ -93,7 +94,7 @@ def test_one_passing_failure_in_twenty_causes_no_alert(
     numbers = count()
 
     def handle(agent: AgentInbox) -> None:
-        assert list_diagnoses(agent) == []
+        assert list_findings(agent) == {}
         publish(agent, events_per_minute)
         for event in agent.take(limit=100):
             if event.generation == 1 and next(numbers) % 20 == 0:
@@ -110,12 +111,12 @@ def test_laptop_that_sleeps_with_ten_leases_causes_no_message(team: Team, run: R
     team.worker.take(limit=10, lease_seconds=1_260)
     run(20, do_nothing, step=5)
     run(20, do_nothing, step=5, is_seen=False)
-    assert list(list_diagnoses(team.worker)[0].findings) == ["offline", "failing"]
+    assert list_findings(team.worker)[team.worker.id] == ["offline", "failing"]
     run(9 * 60, do_nothing, step=60, is_seen=False)
-    assert list(list_diagnoses(team.worker)[0].findings) == ["offline", "failing", "overdue"]
+    assert list_findings(team.worker)[team.worker.id] == ["offline", "failing", "overdue"]
     run(3, do_nothing)
     run(3, complete_all)
-    assert (team.receiver.titles, list_diagnoses(team.worker)) == ([], [])
+    assert (team.receiver.titles, list_findings(team.worker)) == ([], {})
 
 
 @pytest.mark.parametrize(("others_complete", "titles"), [(False, [ONE_ALERT]), (True, [])])
@@ -136,7 +137,7 @@ def test_hung_handler_is_reported_after_an_hour_without_a_completion(
     run(40, handle, step=10)
     assert team.receiver.titles == titles
     assert all("The handler may be hung" in body for body in team.receiver.bodies)
-    assert [list(each.findings)[-1] for each in list_diagnoses(team.worker)] == ["overdue"]
+    assert list_findings(team.worker)[team.worker.id][-1] == "overdue"
 
 
 def test_backlog_behind_a_reported_cause_is_not_reported_again(team: Team, run: Run) -> None:
@@ -149,11 +150,116 @@ def test_backlog_behind_a_reported_cause_is_not_reported_again(team: Team, run: 
     assert "Paused" in team.receiver.bodies[0]
 
 
-def test_expired_event_causes_no_second_message(team: Team, run: Run) -> None:
+def test_backlog_that_outlasts_its_cause_is_reported(team: Team, run: Run) -> None:
+    team.worker.set_limits(paused=True)
+    publish(team.worker, 3)
+    run(90, do_nothing, step=10)
+    team.worker.set_limits(paused=False)
+    run(20, do_nothing, step=5)
+    assert [body.split(" (")[0] for body in team.receiver.bodies] == [
+        "Paused with pending events",
+        "Events overdue",
+    ]
+
+
+def test_short_lived_event_expires_without_a_message(team: Team, run: Run) -> None:
     team.worker.publish(expires_in_seconds=600)
     run(60, do_nothing, step=5, is_seen=False)
-    assert [each.trouble for each in list_diagnoses(team.worker)] == ["dropped"]
+    assert (team.receiver.titles, list_findings(team.worker)) == ([], {team.worker.id: ["dropped"]})
+
+
+def replace_event(agent: AgentInbox) -> None:
+    agent.publish(supersedes_key="tick")
+
+
+def send_short_lived_event(agent: AgentInbox) -> None:
+    agent.publish(expires_in_seconds=30)
+
+
+@pytest.mark.parametrize("send", [replace_event, send_short_lived_event, AgentInbox.publish])
+def test_agent_with_a_maximum_wait_is_reported_within_seven_minutes(
+    team: Team, run: Run, send: Handle
+) -> None:
+    team.worker.set_limits(max_wait_seconds=300)
+    run(4, send, is_seen=False)
+    assert team.receiver.titles == []
+    run(3, send, is_seen=False)
     assert team.receiver.titles == [ONE_ALERT]
+    assert "Events overdue (No worker is connected." in team.receiver.bodies[0]
+    run(30, send, is_seen=False)
+    run(20, lambda agent: (send(agent), complete_all(agent)))
+    assert team.receiver.titles == [ONE_ALERT]
+    assert "overdue" not in list_findings(team.worker).get(team.worker.id, ())
+
+
+@pytest.mark.parametrize("send", [replace_event, send_short_lived_event])
+def test_agent_with_a_maximum_wait_may_miss_some_events(team: Team, run: Run, send: Handle) -> None:
+    team.worker.set_limits(max_wait_seconds=300)
+    for _ in range(4):
+        run(3, send)
+        run(1, lambda agent: (send(agent), complete_all(agent)))
+    run(1, send_short_lived_event)
+    run(120, do_nothing, step=10)
+    run(2, AgentInbox.publish)
+    assert team.receiver.titles == []
+
+
+def test_agent_that_fails_every_replaced_event_is_reported_after_an_hour(
+    team: Team, run: Run
+) -> None:
+    def handle(agent: AgentInbox) -> None:
+        if next(numbers) % 3 == 0:
+            replace_event(agent)
+        fail_all(agent)
+
+    numbers = count()
+    run(55, handle, step=5)
+    assert team.receiver.titles == []
+    run(25, handle, step=5)
+    assert team.receiver.titles == [ONE_ALERT]
+    assert "Events overdue" in team.receiver.bodies[0]
+
+
+@pytest.mark.parametrize(
+    "fields", [{}, {"supersedes_key": "tick"}, {"expires_in_seconds": 1_800}], ids=str
+)
+def test_absent_agent_is_reported_after_a_weekend(
+    team: Team, run: Run, fields: dict[str, Any]
+) -> None:
+    def send(agent: AgentInbox) -> None:
+        agent.publish(**fields)
+
+    run(66 * 60, send, step=120, is_seen=False)
+    assert team.receiver.titles == []
+    run(10 * 60, send, step=120, is_seen=False)
+    run(4, send, is_seen=False)
+    assert team.receiver.titles == [ONE_ALERT]
+
+
+@pytest.mark.parametrize(("max_wait_seconds", "earlier"), [(None, 0), (3_600, 1)])
+def test_death_of_an_agent_with_an_old_backlog_is_reported(
+    team: Team, run: Run, max_wait_seconds: int | None, earlier: int
+) -> None:
+    def work(agent: AgentInbox) -> None:
+        agent.publish()
+        agent.ack(agent.take(limit=1)[0])
+
+    team.worker.set_limits(max_wait_seconds=max_wait_seconds)
+    team.worker.publish_many([team.worker.publication(priority=-10)] * 20)
+    run(4 * 24 * 60 if not earlier else 240, work, step=30 if earlier else 360)
+    assert len(team.receiver.titles) == earlier
+    run(4 * 24 * 60, AgentInbox.publish, step=360, is_seen=False)
+    assert len(team.receiver.titles) == earlier + 1
+
+
+def test_events_that_failed_and_were_then_postponed_are_not_failing(team: Team, run: Run) -> None:
+    publish(team.worker, 5)
+    run(1, fail_all)
+    team.worker.run_due()
+    for event in team.worker.take(limit=5):
+        team.worker.release(event, delay=2 * 86_400)
+    run(20, do_nothing, step=5)
+    assert (team.receiver.titles, list_findings(team.worker)) == ([], {})
 
 
 @pytest.mark.parametrize(("minutes", "bad_events"), [(80, 0), (10, 5)])
@@ -178,5 +284,5 @@ def test_long_run_that_reports_progress_causes_no_message(team: Team, run: Run) 
     publish(team.worker, 2)
     event = team.worker.take_one(lease_seconds=900)
     run(120, lambda agent: agent.renew(event, lease_seconds=900, progress=b"{}"), step=10)
-    assert [list(each.findings) for each in list_diagnoses(team.worker)] == [["overdue"]]
+    assert list_findings(team.worker) == {team.worker.id: ["overdue"]}
     assert team.receiver.titles == []

@@ -9,9 +9,8 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.models.members import Role
 from restante.reporting.alerts.alert import TenantState
 from restante.reporting.alerts.attention import load_alerts
-from restante.reporting.alerts.inbox_rules import InboxGroup
-from restante.reporting.inboxes.diagnosis import Diagnosis
-from restante.reporting.inboxes.findings import Trouble
+from restante.reporting.alerts.inbox_rules import list_named_inboxes
+from restante.reporting.inboxes.reasons import Reason
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage.clock import database_now
 from tests.support.factories import AgentInbox
@@ -29,14 +28,19 @@ def measure_state(session: Session, tenant_id: bytes) -> TenantState:
     return TenantState(session, operator_of(tenant_id), database_now(session), depths, unroutable=0)
 
 
-def list_diagnoses(inbox: AgentInbox) -> list[Diagnosis]:
-    """Return the diagnoses under "Needs attention" of an inbox's tenant, in the order of the rows."""
-    alerts = inbox.run(lambda session: load_alerts(measure_state(session, inbox.tenant.id)))
-    groups = [alert.subject for alert in alerts if isinstance(alert.subject, InboxGroup)]
-    return [diagnosis for group in groups for diagnosis in group.diagnoses]
+def list_findings(inbox: AgentInbox) -> dict[bytes, list[Reason]]:
+    """Return the findings under "Needs attention" of an inbox's tenant, in the order of the rows."""
+
+    def load(session: Session) -> dict[bytes, list[Reason]]:
+        tenant = measure_state(session, inbox.tenant.id)
+        agent_ids = list_named_inboxes(load_alerts(tenant), per_row=len(tenant.findings))
+        return {agent_id: list(tenant.findings[agent_id]) for agent_id in agent_ids}
+
+    return inbox.run(load)
 
 
 def list_full(inbox: AgentInbox) -> list[tuple[bytes, int, int]]:
     """Return the id, the count and the limit of the tenant's almost full inboxes."""
-    findings = (diagnosis.findings.get(Trouble.FULL) for diagnosis in list_diagnoses(inbox))
-    return [(each.agent_id, each.events, each.max_pending) for each in findings if each]
+    full_ids = [id_ for id_, reasons in list_findings(inbox).items() if Reason.FULL in reasons]
+    found = inbox.run(lambda session: measure_state(session, inbox.tenant.id).diagnose(full_ids))
+    return [(i, found[i].findings[Reason.FULL].events, found[i].max_pending) for i in full_ids]

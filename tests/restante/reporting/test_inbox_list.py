@@ -13,6 +13,7 @@ from restante.quarantine.listing import count_quarantined
 from restante.reporting.events.conversations import load_thread
 from restante.reporting.events.event_detail import inspect_event, read_payload
 from restante.reporting.inboxes import overviews
+from restante.reporting.inboxes.backlogs import LONG_WAIT
 from restante.reporting.inboxes.inbox_events import (
     Count,
     ListedEvent,
@@ -20,11 +21,11 @@ from restante.reporting.inboxes.inbox_events import (
     list_events,
 )
 from restante.reporting.inboxes.overviews import InboxSort, list_inboxes, read_inbox
-from restante.reporting.inboxes.queues import LONG_WAIT
-from restante.reporting.inboxes.waits import WaitReason, list_waits
+from restante.reporting.inboxes.reasons import Reason
+from restante.reporting.inboxes.waits import list_waits
 from restante.storage.transaction import Database
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
-from tests.restante.reporting.operators import list_diagnoses, operator_of
+from tests.restante.reporting.operators import list_findings, operator_of
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
@@ -103,10 +104,10 @@ def test_counts_ages_and_reasons_do_not_depend_on_the_sort_order(
     assert len(inbox.take("p", limit=2)) == 2  # A claim after the count hides no group.
     waits = inbox.run(lambda s: list_waits(s, inbox.tenant.id, [line]))[inbox.id]
     assert [(wait.reason, wait.count) for wait in waits] == [
-        (WaitReason.AGENT, 3),
-        (WaitReason.RETRY, 1),
-        (WaitReason.ORDERING_KEY, 2),
-        (WaitReason.SCHEDULE, 1),
+        (Reason.AGENT, 3),
+        (Reason.RETRY, 1),
+        (Reason.ORDERING_KEY, 2),
+        (Reason.SCHEDULE, 1),
     ]
     assert waits[0].first.event_id == first.event_id
 
@@ -174,7 +175,7 @@ def test_alerts_cover_the_inboxes_with_unfinished_events(inbox: AgentInbox) -> N
     paused.publish()
     paused.set_limits(paused=True)
     pass_time(inbox.database, LONG_WAIT.total_seconds())
-    found = {each.agent_id: list(each.findings) for each in list_diagnoses(inbox)}
+    found = list_findings(inbox)
     assert found == {inbox.id: ["offline", "overdue"], paused.id: ["paused", "overdue"]}
 
 

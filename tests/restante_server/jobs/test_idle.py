@@ -23,11 +23,11 @@ from sqlalchemy import event
 
 from restante.inbox.state import retention
 from restante.member_notifications import notifier
-from restante.member_notifications.items import Item
 from restante.models.callbacks import CallbackMode
 from restante.models.sources import Scheme
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
+from restante.reporting.alerts.alert import Problem
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.sources.manage import create_source
 from restante.sources.secrets import SourceSecrets
@@ -282,7 +282,7 @@ def test_alert_that_appears_without_a_change_is_sent_within_75_seconds(
 ) -> None:
     monkeypatch.setattr(notifier, "list_alert_items", load := Mock(return_value=[]))
     assert server.time.run(70, lambda: load.called)
-    load.return_value = [Item("Offline agents", "id", None)]
+    load.return_value = [Problem("Offline agents", "id")]
     server.time.run(30)
     typical.team.worker.publish()  # The checks that this causes still reuse the old alerts.
     assert server.time.run(45, lambda: typical.team.receiver.titles)

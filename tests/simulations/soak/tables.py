@@ -33,7 +33,7 @@ KEPT_FOR_REMOVED_AGENTS = {
     "principal": "principal_id",
     "credential": "principal_id",
     "agent_memory": "agent_id",
-    **dict.fromkeys(("inbox", "presence", "arrival_mark"), "recipient_id"),
+    **dict.fromkeys(("inbox", "presence", "arrival_mark", "inbox_progress"), "recipient_id"),
 }
 """The tables that keep a removed agent's rows by design. Those rows are not counted."""
 

@@ -28,6 +28,7 @@ from restante.inbox.state.cancel import cancel_for_removal
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
+from restante.reporting.inboxes.backlogs import LONG_WAIT, SCAN_LIMIT, load_backlogs
 from restante.reporting.inboxes.findings import InboxSet
 from restante.reporting.inboxes.inbox_events import (
     count_finished,
@@ -39,7 +40,6 @@ from restante.reporting.inboxes.overviews import (
     list_inboxes,
     read_inbox,
 )
-from restante.reporting.inboxes.queues import LONG_WAIT, SCAN_LIMIT, list_notable_queues
 from restante.reporting.inboxes.symptoms import list_symptoms
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage import search_steps
@@ -205,7 +205,7 @@ def tables(large: Large) -> Iterator[Guard]:
 
     def examine(session: Session) -> object:
         inboxes = InboxSet(session, database_now(session) + LONG_WAIT, depths, inbox.tenant.id)
-        return list_symptoms(inboxes, list_notable_queues(inboxes))
+        return list_symptoms(inboxes, load_backlogs(inboxes))
 
     yield Guard("symptoms", examine, 8 * SCAN_LIMIT, sorts=True)
 

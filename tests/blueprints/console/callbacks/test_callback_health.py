@@ -66,6 +66,22 @@ def test_health_follows_approval_failure_and_recovery(webhook: CallbackSetup) ->
     assert "callback" not in read_alerts(webhook)
 
 
+def test_slowed_callback_stops_failing_when_its_event_is_gone(webhook: CallbackSetup) -> None:
+    callback_id, event_id = webhook.approve_new(), webhook.publish()
+    webhook.respond_with(503)
+    assert deliver_once(webhook.outside) == 1
+    assert "is failing" in read_alerts(webhook)
+    assert webhook.producer.post(f"events/{event_id}/cancel", {}).status_code == 200
+    assert "is failing" not in read_alerts(webhook)
+    assert "Failing" not in read_health_line(webhook, callback_id)
+    for path, text in (
+        ("/callbacks?state=failing", "classifier"),
+        ("/inboxes", "Callback failing"),
+    ):
+        webhook.admin.get(path)
+        assert text not in webhook.admin.page.one("main").text
+
+
 def test_paused_callback_says_why_its_challenges_fail(webhook: CallbackSetup) -> None:
     callback_id = webhook.approve_new()
     webhook.publish()

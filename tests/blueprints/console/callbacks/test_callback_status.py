@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-
 import pytest
 
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup
+from tests.blueprints.console.support.pages import list_alerts
 from tests.blueprints.support.callbacks import registered
 from tests.support.world import World, verbs
 
@@ -54,7 +53,7 @@ def test_approval_reminder_is_shown_only_to_admins(webhook: CallbackSetup, world
 
 
 def test_agent_with_active_callback_is_not_shown_as_away(
-    webhook: CallbackSetup, world: World, monkeypatch: pytest.MonkeyPatch
+    webhook: CallbackSetup, world: World
 ) -> None:
     callback_id = registered(webhook.agent)
     webhook.does(callback_id, "approve")
@@ -63,6 +62,5 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     assert webhook.admin.page.one("h1").text.split() == ["classifier", "Callback"]
     webhook.admin.get("/inboxes?state=away")
     assert "classifier" not in webhook.admin.page.one("main").text
-    monkeypatch.setattr("restante.reporting.inboxes.queues.LONG_WAIT", timedelta(0))
-    webhook.admin.get("/overview")
-    assert "is offline and has pending events" not in webhook.admin.page.text
+    world.pass_time(3_700)
+    assert list_alerts(world) == ["classifier has overdue events"]

@@ -16,7 +16,7 @@ from restante.models.callbacks import Callback
 from restante.models.members import Member, MemberStatus
 from restante.permissions.scopes import TenantScope
 from restante.reporting.alerts import rules
-from restante.reporting.inboxes.waits import WaitReason
+from restante.reporting.inboxes.waits import WAITING_FOR
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.logins import add_login, device, poll_device
 from tests.blueprints.console.support.presence import save_presence
@@ -138,7 +138,7 @@ CASES: list[tuple[str, Callable[[Scene], dict[str, Any]], str]] = [
 
 
 def test_every_reason_has_a_case() -> None:
-    assert {reason for reason, *_ in CASES} == set(WaitReason)
+    assert {reason for reason, *_ in CASES} == set(WAITING_FOR)
 
 
 @pytest.mark.slow
@@ -197,8 +197,9 @@ def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scen
     member, found = make_member(world), []
     for seconds in (3000, 700):
         world.pass_time(seconds)
+        read(browser := signed_in(world, member), "/overview")
         found.append(
-            "is online, but has not claimed" in read(signed_in(world, member), "/overview")
+            "is online, but has not claimed" in browser.page.one("section", id="alerts").text
         )
     assert found == [False, True]
 
@@ -272,7 +273,6 @@ def test_question_that_nobody_can_answer_needs_attention(
         (lambda s: s.after(step(s.admin, s.agent, "pause")), "is paused"),
         (Scene.abandon, "has questions that nobody can answer"),
         (lambda s: (s.publish(), s.world.pass_time(3700)), "is offline"),
-        (lambda s: s.publish(expires_in_seconds=600), "is offline"),
     ],
 )
 def test_fuller_inboxes_hide_no_alert(
@@ -283,7 +283,7 @@ def test_fuller_inboxes_hide_no_alert(
     hold: Callable[[Scene], Any],
     alert: str,
 ) -> None:
-    monkeypatch.setattr("blueprints.console.overview.MAX_BACKLOGS", 1)
+    monkeypatch.setattr("blueprints.console.overview.MAX_WAITING", 1)
     hold(scene)
     for _ in range(2):
         scene.ci.publish(alice, bob)

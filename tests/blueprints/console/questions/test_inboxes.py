@@ -92,7 +92,7 @@ def test_inbox_is_shown_as_answered_by_people_and_gets_no_assignments(
     assert modes["approvals"] == "people"
     assert "@" not in directory.text
     assert "Answered by people" in person.get("/inboxes").text
-    monkeypatch.setattr("restante.reporting.inboxes.queues.LONG_WAIT", timedelta(0))
+    monkeypatch.setattr("restante.reporting.inboxes.backlogs.LONG_WAIT", timedelta(0))
     assert "offline and has" not in person.get("/overview").text
     work = {"project": "main", "candidates": ["approvals"], "payload": {}}
     assert alice.post("assignments", work).json["state"] == "unroutable"

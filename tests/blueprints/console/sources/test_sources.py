@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from restante.dismissals import ALERT_LIFETIME
 from restante.models.members import Role
 from restante.models.sources import Scheme
-from restante.sources.counts import REFUSAL_WINDOW
 from tests.blueprints.console.support.browser import Browser, make_member, reauthenticate, signed_in
 from tests.blueprints.console.support.escaping import skeleton
 from tests.blueprints.console.support.pages import alert_titles
@@ -134,10 +134,10 @@ def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Ca
 
     assert list_alerts() == []
     deliver(world, first, secret="forged")
-    world.pass_time(REFUSAL_WINDOW.total_seconds() / 2)
+    world.pass_time(ALERT_LIFETIME.total_seconds() / 2)
     deliver(world, second, secret="forged")
     assert list_alerts() == ["2 sources refused deliveries"]
-    world.pass_time(REFUSAL_WINDOW.total_seconds() / 2 + 1)
+    world.pass_time(ALERT_LIFETIME.total_seconds() / 2 + 1)
     assert list_alerts() == ["Source “b” refused deliveries"]
 
 

@@ -1,0 +1,286 @@
+"""Measure how long the work of each inbox has waited, and how much of it waits for a retry.
+
+The wait is that of the work, and not of one event. It includes the wait of events that were replaced
+or have expired (see `stats.progress`). Time before a chosen start, or before an answer, does not count.
+
+A depth already describes the first event of each queue. That is enough for most queues, and only the
+others are read.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
+
+from sqlalchemy import Integer, bindparam, case, func, select
+from sqlalchemy.orm import Session
+
+from restante.inbox.events.indexes import AT_ONCE, is_event_of, select_events, without_index
+from restante.inbox.events.rows import AWAITS_ANSWER, HAS_FAILED
+from restante.lifecycle import ClaimEnd, State
+from restante.models.inbox import (
+    EventFailure,
+    Inbox,
+    InboxEvent,
+    LeaseEntry,
+    QueueEntry,
+    ScheduledEvent,
+)
+from restante.models.stats import InboxProgress
+from restante.models.types import AnySelect, Id, Instant
+from restante.reporting.inboxes.findings import InboxSet
+from restante.reporting.stats.depths import PendingGroup
+from restante.storage.repeated_select import RepeatedSelect, Values
+
+SHORT_WAIT = timedelta(minutes=5)
+"""Work that has waited or run for less than this is healthy, whatever its agent's settings."""
+LONG_WAIT = timedelta(hours=1)
+"""Being offline or busy is normal. By default, work is overdue once it has waited this long."""
+SCAN_LIMIT = 1_000
+"""The number of events that are read at the head of a queue."""
+_DELAYED = State.DELAYED.value
+
+
+class Retries(NamedTuple):
+    """The events of an inbox that have the same project and state, and whose last claim failed.
+
+    Attributes:
+        events: Their number, up to SCAN_LIMIT.
+        newest_id: The newest of them.
+        lapses: Those whose lease expired, if the queue was read.
+        repeated_at: The last claim of any that has failed at least twice.
+    """
+
+    project_id: bytes
+    state: int
+    events: int
+    newest_id: bytes
+    lapses: int = 0
+    repeated_at: datetime | None = None
+
+    @property
+    def is_capped(self) -> bool:
+        """Whether the count may have stopped early."""
+        return self.events >= SCAN_LIMIT
+
+
+class Runs(NamedTuple):
+    """The events in progress that have waited or run for at least SHORT_WAIT.
+
+    Attributes:
+        since: The earliest start of their waits. A progress report starts a wait again.
+        silent_since: The earliest time since which one has run without a progress report.
+        reported_at: Their last progress report.
+    """
+
+    since: datetime
+    silent_since: datetime
+    reported_at: datetime | None
+
+
+@dataclass(slots=True)
+class Backlog:
+    """The work of one inbox.
+
+    Attributes:
+        since: When its work began to wait for the agent, or None if none does.
+        is_delayed: An event waits out a delay that nobody chose, as after a failure or in an outage.
+        has_missed: `since` includes the wait of events that were replaced or have expired.
+        has_only_missed: No event waits at the moment, so that is the whole wait.
+    """
+
+    since: datetime | None = None
+    has_missed: bool = False
+    has_only_missed: bool = False
+    is_delayed: bool = False
+    retries: tuple[Retries, ...] = ()
+    runs: Runs | None = None
+
+    @property
+    def retry_count(self) -> int:
+        """The number of events whose last claim ended in a failure."""
+        return sum(each.events for each in self.retries)
+
+    @property
+    def has_more_retries(self) -> bool:
+        """Whether that count may have stopped early."""
+        return any(each.is_capped for each in self.retries)
+
+    def is_healthy(self, now: datetime) -> bool:
+        """Return whether no work has waited or run for SHORT_WAIT, and no event waits for a retry."""
+        if self.runs or self.retries or self.is_delayed:
+            return False
+        return self.since is None or now - self.since < SHORT_WAIT
+
+    def add_wait(self, since: datetime) -> None:
+        """Include work that has waited since a time."""
+        if self.since is None or since < self.since:
+            self.since = since
+
+
+Backlogs = Mapping[bytes, Backlog]
+"""The backlogs of the inboxes that have work, by agent id."""
+
+
+def load_backlogs(inboxes: InboxSet) -> Backlogs:
+    """Return the backlog of each inbox that has pending or running events, or has just missed some."""
+    backlogs = defaultdict[bytes, Backlog](Backlog)
+    _add_queues(inboxes, backlogs)
+    _add_runs(inboxes, backlogs)
+    _add_late_schedules(inboxes, backlogs)
+    _add_missed_events(inboxes, backlogs)
+    return dict(backlogs)
+
+
+def _add_queues(inboxes: InboxSet, backlogs: defaultdict[bytes, Backlog]) -> None:
+    now, unclear = inboxes.now, list[Values]()
+    for depth in inboxes.depths:
+        for group in depth.pending_groups:
+            backlog, state = backlogs[depth.recipient_id], group.state
+            if _needs_reading(group):
+                key = {"recipient": depth.recipient_id, "project": group.project_id, "state": state}
+                unclear.append(key | {"now": now, "limit": SCAN_LIMIT})
+                continue
+            since = group.first_waits_since or group.oldest_at
+            if since <= now and not group.first_awaits_answer:
+                backlog.add_wait(since)
+                backlog.is_delayed |= state == _DELAYED
+            if group.first_failures:
+                backlog.retries += (Retries(group.project_id, state, 1, group.first_id),)
+    for queue, (row,) in zip(unclear, _QUEUE.rows_for_each(inboxes.session, unclear), strict=True):
+        backlog = backlogs[queue["recipient"]]
+        if row.since:
+            backlog.add_wait(row.since)
+            backlog.is_delayed |= queue["state"] == _DELAYED
+        if row.retries:
+            found = row.retries, row.retry_id, row.lapses, row.repeated_at
+            backlog.retries += (Retries(queue["project"], queue["state"], *found),)
+
+
+def _needs_reading(group: PendingGroup) -> bool:
+    """Return whether a queue's first event does not speak for the others, or has failed repeatedly.
+
+    Claims take the oldest events first, so claimable events that have failed lead their queue. If an
+    older event of a lower priority hides them, they are not counted again until their next failure.
+    """
+    is_unusual = group.first_failures or group.first_waits_since or group.state == _DELAYED
+    return bool(is_unusual) and (group.events > 1 or group.first_failures > 1)
+
+
+def _add_runs(inboxes: InboxSet, backlogs: defaultdict[bytes, Backlog]) -> None:
+    if not (agent_ids := {depth.recipient_id for depth in inboxes.depths if depth.total.claimed}):
+        return
+    backlogs.update({agent_id: Backlog() for agent_id in agent_ids - backlogs.keys()})
+    cutoff = inboxes.now - SHORT_WAIT
+    query = (
+        select(Inbox.recipient_id, *_RUN_COLUMNS)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .with_hint(LeaseEntry, "FORCE INDEX (PRIMARY)", "mysql")
+        .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
+        .join_from(Inbox, LeaseEntry, LeaseEntry.recipient_id == Inbox.recipient_id)
+        # An outer join makes SQLite start from the leases.
+        .outerjoin(InboxEvent, is_event_of(LeaseEntry.__table__))
+        .where(inboxes.includes(Inbox.tenant_id, Inbox.recipient_id, agent_ids))
+        .where(case((_HAS_REPORTED, InboxEvent.claimed_at), else_=_WAITING_SINCE) <= cutoff)
+        .group_by(Inbox.recipient_id)
+    )
+    for agent_id, *times in inboxes.session.execute(query):
+        backlogs[agent_id].runs = Runs(*times)
+
+
+def _add_late_schedules(inboxes: InboxSet, backlogs: defaultdict[bytes, Backlog]) -> None:
+    """Include the scheduled events that are long due. Only stopped maintenance leaves one."""
+    if not any(depth.total.scheduled for depth in inboxes.depths):
+        return
+    event = ScheduledEvent
+    query = (
+        select(event.recipient_id, func.min(event.available_at))
+        .where(inboxes.includes(event.tenant_id, event.recipient_id))
+        .where(event.due_at <= inboxes.now - SHORT_WAIT)
+        .group_by(without_index(event.recipient_id))
+    )
+    for agent_id, since in inboxes.session.execute(query):
+        backlogs[agent_id].add_wait(since)
+
+
+def _add_missed_events(inboxes: InboxSet, backlogs: defaultdict[bytes, Backlog]) -> None:
+    """Include the wait of missed events, unless the inbox has had no work for a while after them.
+
+    That wait stands still while no event waits.
+    """
+    progress, now = InboxProgress, inboxes.now
+    query: AnySelect = select(
+        progress.recipient_id, progress.missed_since, progress.missed_at
+    ).where(
+        inboxes.includes(progress.tenant_id, progress.recipient_id), progress.missed_at > AT_ONCE
+    )
+    for agent_id, missed_since, missed_at in inboxes.session.execute(query):
+        since = backlogs[agent_id].since if agent_id in backlogs else None
+        if (since or now) - missed_at < SHORT_WAIT and missed_since < (since or now):
+            backlog = backlogs[agent_id]
+            backlog.since = missed_since if since else now - (missed_at - missed_since)
+            backlog.has_missed, backlog.has_only_missed = True, since is None
+
+
+def list_failure_times(
+    session: Session, agent_id: bytes, backlog: Backlog, *, limit: int
+) -> list[datetime]:
+    """Return when the first `limit` events that wait for a retry began to fail, earliest first."""
+    query, times = _FAILURE_TIMES.limit(limit), list[datetime]()
+    for queue in backlog.retries:
+        key = {"recipient": agent_id, "project": queue.project_id, "state": queue.state}
+        times += session.scalars(query, key | {"limit": SCAN_LIMIT})
+    return sorted(times)[:limit]
+
+
+_WAITING_SINCE = func.coalesce(InboxEvent.waiting_since, InboxEvent.available_at)
+_HAS_REPORTED = InboxEvent.waiting_since > InboxEvent.claimed_at
+SILENT_SINCE = case((_HAS_REPORTED, InboxEvent.waiting_since), else_=InboxEvent.claimed_at)
+"""The time since which a claimed event has run without a progress report or a finished step."""
+_RUN_COLUMNS: tuple[Any, ...] = (
+    func.min(_WAITING_SINCE, type_=Instant),
+    func.min(SILENT_SINCE, type_=Instant),
+    func.max(case((_HAS_REPORTED, InboxEvent.waiting_since)), type_=Instant),
+)
+_IS_WAITING = (bindparam("now", type_=Instant) >= _WAITING_SINCE) & ~AWAITS_ANSWER
+_HAS_LAPSED = InboxEvent.claim_ended_by == ClaimEnd.LEASE_EXPIRED.value
+_HAS_FAILED_TWICE = HAS_FAILED & (InboxEvent.attempts > 1)
+_HEAD = (
+    select(QueueEntry.recipient_id, QueueEntry.sequence_number)
+    .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+    .filter_by(recipient_id=bindparam("recipient"), project_id=bindparam("project"))
+    .filter_by(state=bindparam("state"))
+    .order_by(*QueueEntry.__table__.primary_key)
+    .limit(bindparam("limit", type_=Integer()))
+    .subquery()
+)
+_QUEUE = RepeatedSelect(
+    select_events(
+        _HEAD,
+        func.min(case((_IS_WAITING, _WAITING_SINCE)), type_=Instant).label("since"),
+        func.count(case((HAS_FAILED, 1))).label("retries"),
+        func.max(case((HAS_FAILED, InboxEvent.event_id)), type_=Id).label("retry_id"),
+        func.count(case((HAS_FAILED & _HAS_LAPSED, 1))).label("lapses"),
+        func.max(case((_HAS_FAILED_TWICE, InboxEvent.claimed_at)), type_=Instant).label(
+            "repeated_at"
+        ),
+    )
+)
+# Only the last failure is stored. If an event has failed again, its first claim stands for the first.
+_FIRST_TRIED_AT = case(
+    (InboxEvent.redriven, InboxEvent.waiting_since), else_=InboxEvent.first_claimed_at
+)
+_FAILING_SINCE = func.coalesce(
+    case(((InboxEvent.attempts > 1) & (EventFailure.failed_at > _FIRST_TRIED_AT), _FIRST_TRIED_AT)),
+    EventFailure.failed_at,
+    type_=Instant,
+)
+_FAILURE_TIMES: AnySelect = (
+    select_events(_HEAD, _FAILING_SINCE)
+    .join(EventFailure, EventFailure.event_id == InboxEvent.event_id)
+    .where(HAS_FAILED)
+    .order_by(_FAILING_SINCE)
+)

@@ -1,0 +1,58 @@
+"""Choose the inboxes that the overview lists under "Waiting work"."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Collection
+
+from sqlalchemy import select, union_all
+
+from restante.models.callbacks import Callback, CallbackStatus
+from restante.models.inbox import Inbox, Presence
+from restante.models.stats import InboxProgress
+from restante.reporting.inboxes.backlogs import SHORT_WAIT, Backlogs
+from restante.reporting.inboxes.findings import InboxSet
+from restante.reporting.inboxes.overviews import ONLINE_WINDOW
+
+
+def rank_waiting_work(inboxes: InboxSet, backlogs: Backlogs, *, limit: int) -> list[bytes]:
+    """Return the ids of up to `limit` inboxes with work, in the order in which they need a look.
+
+    Healthy backlogs come last. Among the others, agents that are online but complete nothing come
+    first, then the other online agents, and then those that are offline. Ties go to the largest.
+    """
+    now = inboxes.now
+    doubtful = {id_ for id_, backlog in backlogs.items() if not backlog.is_healthy(now)}
+    is_working = _load_online_agents(inboxes, doubtful) if doubtful else {}
+    pending = {depth.recipient_id: depth.total.pending for depth in inboxes.depths}
+
+    def rank(agent_id: bytes) -> tuple[int, int, bytes]:
+        group = _GROUPS[is_working.get(agent_id)] if agent_id in doubtful else len(_GROUPS)
+        return group, -pending.get(agent_id, 0), agent_id
+
+    return heapq.nsmallest(limit, backlogs, key=rank)
+
+
+def _load_online_agents(inboxes: InboxSet, among: Collection[bytes]) -> dict[bytes, bool]:
+    """Return whether each agent that is online has handled an event in the last five minutes."""
+    now, progress = inboxes.now, InboxProgress
+    is_working = (progress.handled_at > now - SHORT_WAIT).label("is_working")
+    seen = (
+        select(Inbox.recipient_id, is_working)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join_from(Inbox, Presence, Presence.recipient_id == Inbox.recipient_id)
+        .outerjoin(progress, progress.recipient_id == Inbox.recipient_id)
+        .where(inboxes.includes(Inbox.tenant_id, Inbox.recipient_id, among))
+        .where(Presence.last_seen_at > now - ONLINE_WINDOW)
+    )
+    called = (
+        select(Callback.agent_id, is_working)
+        .outerjoin_from(Callback, progress, progress.recipient_id == Callback.agent_id)
+        .where(inboxes.includes(Callback.tenant_id, Callback.agent_id, among))
+        .where(Callback.status == CallbackStatus.ACTIVE)
+    )
+    return {id_: bool(works) for id_, works in inboxes.session.execute(union_all(seen, called))}
+
+
+_GROUPS = {False: 0, True: 1, None: 2}
+"""The order of agents that complete nothing, that complete events, and that are offline."""
