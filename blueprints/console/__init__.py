@@ -61,7 +61,7 @@ def install(app: Flask) -> None:
         json_string=read_json_string,
         elapsed=filters.elapsed,
         escape_invisible=filters.escape_invisible,
-        format_seconds=filters.format_seconds,
+        latency_range=filters.latency_range,
         format_time=filters.format_time,
         age=filters.age,
         duration=filters.duration,

@@ -17,6 +17,7 @@ from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
+from restante.quarantine.causes import MAX_GROUPS
 from restante.reporting.alerts.alert import TenantState
 from restante.reporting.alerts.attention import limit_alerts, load_alerts
 from restante.reporting.alerts.inbox_rules import explain_rows
@@ -37,7 +38,7 @@ MAX_BACKLOGS = 7
 MAX_NAMES, MAX_NAMES_IN_FULL = 3, 50
 """The agents that a row names, normally and when all alerts are shown."""
 MAX_ALERTS = 6
-"""With more rows, the depth chart would not fit on the first screen of a laptop."""
+"""With more rows, the next section would not fit on the first screen of a laptop."""
 
 
 @blueprint.get("/overview")
@@ -69,6 +70,7 @@ def index(session: Session) -> ResponseReturnValue:
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
             "items_loaded": MAX_ITEMS,
+            "causes": MAX_GROUPS,
         },
         figures=_load_figures(tenant, history),
         inbox_count=len(depths),

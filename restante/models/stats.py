@@ -27,7 +27,7 @@ COUNTER_COLUMNS = (
 )
 """The columns that every process adds to. `stats.counters.ActivityCounts` describes them."""
 LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))
-"""A histogram of the time from available_at to completion. See `stats.counters`."""
+"""A histogram of the time from creation to completion. See `stats.counters`."""
 
 
 Count = Annotated[int, mapped_column(Number, server_default="0")]

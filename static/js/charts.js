@@ -1,18 +1,15 @@
 /* Draws the table of each chart panel with uPlot (see templates/console/charts/_panel.html).
-   A plot is created once. Live updates replace only its table, from which it then reads new data.
+   Live updates change only the table. Its plot then reads the new data, and is rebuilt if the lines differ.
    All charts of a page share one cursor and one zoom, which is kept in the URL's fragment. */
 "use strict";
 (() => {
   const MINUTE = 60,
-    HOUR = 3600,
     DAY = 86400;
-  const UNIT_SECONDS = { ms: 0.001, s: 1, min: MINUTE, h: HOUR, d: DAY };
   const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 180, 240, 360, 720]
     .map((n) => n * MINUTE)
     .concat([1, 2, 5, 7, 14].map((n) => n * DAY));
-  const AGE_STEPS = [1, 2, 5, 10, 15, 30, ...TIME_STEPS, ...[30, 100, 365].map((n) => n * DAY)];
   const COUNT_STEPS = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((n) => n * 10 ** power)).flat();
-  const LATENCY_TICKS = [0.001, 0.01, 0.1, 1, 10, MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY, 7 * DAY];
+  const MAX_LATENCY_TICKS = 9;
   const MIN_DRAG_PIXELS = 8;
   const FONT = `11px ${getComputedStyle(document.body).fontFamily}`;
   const HELP = "Left and right arrow keys read values. Plus and minus zoom, and 0 resets the zoom.";
@@ -28,16 +25,6 @@
   };
   const formatTime = (seconds, format) => times.format(new Date(seconds * 1000), format);
   const formatCount = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 2 }).format;
-  const formatDuration = (seconds) => {
-    if (seconds > 0 && seconds < 1) return `${seconds * 1000} ms`;
-    const [size, unit] = [
-      [DAY, "d"],
-      [HOUR, "h"],
-      [MINUTE, "min"],
-      [1, "s"],
-    ].find(([n]) => seconds % n === 0) ?? [1, "s"];
-    return seconds ? `${seconds / size} ${unit}` : "0";
-  };
   const formatTimeTick = (seconds) => {
     const clock = formatTime(seconds, "clock");
     return clock === "00:00" ? formatTime(seconds, "day") : clock;
@@ -52,12 +39,15 @@
       rows.map((row, index) => {
         if (!column) return toSeconds(start) + index * step;
         const { dataset, textContent } = row.cells[column];
-        const [number, unit] = (dataset.value ?? textContent.replaceAll(",", "")).split(/\s/);
-        const value = number * (UNIT_SECONDS[unit] ?? 1);
+        const value = Number(dataset.value ?? textContent.replaceAll(",", ""));
         return Number.isNaN(value) ? null : value;
       }),
     );
-    return { rows, columns, step: Number(step), now: toSeconds(now) };
+    // A latency's value is the number of its bucket, and its text is the bucket's range.
+    const labels = new Map(
+      [...table.querySelectorAll("[data-value]")].map((cell) => [Number(cell.dataset.value), cell.textContent]),
+    );
+    return { rows, columns, labels, step: Number(step), now: toSeconds(now) };
   };
 
   class Chart {
@@ -96,9 +86,13 @@
     update() {
       const table = this.panel.querySelector("table");
       this.button("view").hidden = !table;
-      if (!table) {
+      const lineNames = this.legend.map(({ name }) => name).join();
+      if (lineNames !== this.lineNames) {
         this.plot?.destroy();
         this.plot = null;
+        this.lineNames = lineNames;
+      }
+      if (!table) {
         this.button("reset").hidden = true;
         return;
       }
@@ -154,32 +148,39 @@
         : [Math.min(first, last - this.data.step), last];
     }
 
-    /* Return round values for the y axis. The first and the last are the ends of its scale. */
-    chooseTicks(min, max) {
-      if (this.kind === "latency") {
-        const first = Math.min(
-          Math.max(
-            LATENCY_TICKS.findLastIndex((tick) => tick <= (min ?? 1)),
-            0,
-          ),
-          LATENCY_TICKS.length - 2,
-        );
-        return LATENCY_TICKS.slice(
-          first,
-          Math.max(
-            LATENCY_TICKS.findIndex((tick) => tick >= (max ?? 1)),
-            first + 1,
-          ) + 1,
-        );
-      }
-      const steps = this.kind === "age" ? AGE_STEPS : COUNT_STEPS;
-      const step = steps.find((size) => size * (this.host.clientHeight < 150 ? 3 : 5) >= max) ?? steps.at(-1);
+    /* Return the latency buckets that occur, without those whose labels would overlap. */
+    chooseLatencyTicks() {
+      const buckets = [...this.data.labels.keys()].sort((a, b) => a - b);
+      const distance = (buckets.at(-1) - buckets[0] + 1) / MAX_LATENCY_TICKS;
+      const ticks = [buckets.pop()];
+      for (const bucket of buckets.reverse()) if (ticks[0] - bucket >= distance) ticks.unshift(bucket);
+      return ticks;
+    }
+
+    /* Return round values for the y axis, from zero to at least `max`. */
+    chooseCountTicks(max) {
+      const maxSteps = this.host.clientHeight < 150 ? 3 : 5;
+      const step = COUNT_STEPS.find((size) => size * maxSteps >= max) ?? COUNT_STEPS.at(-1);
       return Array.from({ length: Math.max(Math.ceil(max / step), 1) + 1 }, (_, index) => index * step);
+    }
+
+    /* Choose the ticks of the y axis, and return the ends of its scale. */
+    chooseScale(max) {
+      if (this.kind === "latency") {
+        this.ticks = this.chooseLatencyTicks();
+        return [Math.min(...this.data.labels.keys()) - 0.5, this.ticks.at(-1) + 0.5];
+      }
+      this.ticks = this.chooseCountTicks(max);
+      return [0, this.ticks.at(-1)];
+    }
+
+    formatTick(tick) {
+      if (this.kind === "latency") return this.data.labels.get(tick);
+      return tick < 1e5 ? tick.toLocaleString("en") : formatCount(tick);
     }
 
     createPlot() {
       const axis = { font: FONT, stroke: () => this.theme.text, ticks: { show: false }, gap: 6 };
-      const isDuration = this.kind === "age" || this.kind === "latency";
       const plot = new uPlot(
         {
           ...this.size,
@@ -201,13 +202,7 @@
             times.isLocal() ? new Date(seconds * 1000) : uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC"),
           scales: {
             x: { range: () => this.timeRange },
-            y: {
-              distr: this.kind === "latency" ? 3 : 1,
-              range: (_, min, max) => {
-                this.ticks = this.chooseTicks(min, max);
-                return [this.ticks[0], this.ticks.at(-1)];
-              },
-            },
+            y: { range: (_plot, _min, max) => this.chooseScale(max) },
           },
           axes: [
             {
@@ -220,15 +215,12 @@
             },
             {
               ...axis,
-              size: 56,
+              size: this.kind === "latency" ? 72 : 56,
               space: 1,
               grid: { stroke: () => this.theme.grid, width: 1 },
               splits: () => this.ticks,
               filter: (_, ticks) => ticks,
-              values: (_, ticks) =>
-                ticks.map((tick) =>
-                  isDuration ? formatDuration(tick) : tick < 1e5 ? tick.toLocaleString("en") : formatCount(tick),
-                ),
+              values: (_, ticks) => ticks.map((tick) => this.formatTick(tick)),
             },
           ],
           series: [

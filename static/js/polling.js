@@ -37,7 +37,8 @@
   ].join();
 
   /* Return the elements that must not change now. A form is held as a whole, because its hidden
-     fields and its action belong to what the reader saw. So is a list, whose rows could move. */
+     fields and its action belong to what the reader saw. So is a list, whose rows could move,
+     and a chart, whose columns could change. */
   const listHeldElements = () => {
     const menus = all(layout, "details[open]:is(.confirm, [data-menu], :has(> .popover))");
     const elements = [
@@ -50,7 +51,8 @@
       const selected = node instanceof Element ? node : node.parentElement;
       elements.push(selected.contains(layout) ? layout : selected);
     }
-    return elements.flatMap((element) => [element, element.closest("form"), element.closest("tbody, ol, ul")]);
+    const wholes = ["form", "tbody, ol, ul", ".chart-data"];
+    return elements.flatMap((element) => [element, ...wholes.map((selector) => element.closest(selector))]);
   };
 
   /* Apply a poll's response, and return the page's status. */

@@ -33,6 +33,12 @@ _TERMS = {
 }
 _PLACEHOLDER = "\N{EN DASH}"
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
+_LATENCY_RANGES = (
+    *("0-10 ms", "10-30 ms", "30-100 ms", "0.1-0.3 s", "0.3-1 s", "1-3 s", "3-10 s", "10-30 s"),
+    *("30-100 s", "1.6-5 min", "5-17 min", "16-50 min", "0.8-2.8 h", "2.7-8.4 h", "8-28 h"),
+    *("1.1-3.5 d", "Over 3.4 d"),
+)
+"""The ends of the buckets in `LATENCY_BUCKETS_MS`, rounded outward."""
 _NBSP = "\N{NO-BREAK SPACE}"
 _UNKNOWN_BROWSER = "Unknown browser"
 _BROWSERS = (
@@ -181,15 +187,9 @@ def elapsed(span: timedelta) -> str:
     return f"{int(seconds * 10) / 10:g}{_NBSP}s" if seconds < 10 else duration(span)
 
 
-def format_seconds(seconds: float | None) -> str:
-    """Format an estimate with two significant digits, such as `1.8 s`. None gives a dash."""
-    if seconds is None:
-        return _PLACEHOLDER
-    if 0 < seconds < 1:
-        return f"{seconds * 1000:.0f}{_NBSP}ms"
-    size, unit = next((item for item in _UNITS if seconds >= 2 * item[0]), _UNITS[-1])
-    number = seconds / size
-    return f"{round(number, 1 if number < 10 else None):g}{_NBSP}{unit}"
+def latency_range(bucket: int | None) -> str:
+    """Format a bucket of the latency histogram as the range that it covers. None gives a dash."""
+    return _PLACEHOLDER if bucket is None else _LATENCY_RANGES[bucket].replace("-", "\N{EN DASH}")
 
 
 def milliseconds(number: int) -> timedelta:

@@ -13,7 +13,7 @@ from flask import request
 from markupsafe import Markup
 from sqlalchemy.orm import Session
 
-from blueprints.console.common.filters import format_seconds
+from blueprints.console.common.filters import latency_range
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.user import current_user
 from restante.accounts.projects import load_projects
@@ -34,8 +34,8 @@ class Series:
 
     label: str
     style: str
-    values: Sequence[float | None]
-    summary: float | None = None
+    values: Sequence[int | None]
+    summary: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,31 +44,35 @@ class Chart:
 
     Attributes:
         kind: `depth` and `count` are numbers of events, at the end of a step and during a step.
-            `age` and `latency` are seconds, on a linear and on a logarithmic axis.
+            `latency` is the number of a bucket of the latency histogram.
         summary_label: What the values in the legend are, such as "Total". A chart of samples
             has none, because its last sample would contradict the current counts beside it.
+        empty_text: What the panel says if no series is shown.
     """
 
     title: str
     kind: str
     summary_label: str
-    series: Sequence[Series]
+    empty_text: str
+    all_series: Sequence[Series]
 
     @property
-    def is_empty(self) -> bool:
-        """Whether no line has a value other than zero."""
-        return not any(value for series in self.series for value in series.values)
+    def series(self) -> list[Series]:
+        """The series that are shown. A number of events that is always zero is left out."""
+        blank = {None} if self.kind == "latency" else {None, 0}
+        return [series for series in self.all_series if set(series.values) - blank]
 
-    def format(self, value: float | None) -> str:
+    def format(self, value: int | None) -> str:
         """Format one of the chart's values."""
-        is_number = value is not None and self.kind in ("depth", "count")
-        return f"{value:,}" if is_number else format_seconds(value)
+        if self.kind == "latency":
+            return latency_range(value)
+        return "\N{EN DASH}" if value is None else f"{value:,}"
 
-    def render_cell(self, value: float | None) -> Markup:
-        """Return a table cell. An age is exact but its text is rounded, so its seconds are added."""
-        if value is None or self.kind != "age":
+    def render_cell(self, value: int | None) -> Markup:
+        """Return a table cell. A latency's text is a range, so its bucket is added for the plot."""
+        if value is None or self.kind != "latency":
             return Markup("<td>{}</td>").format(self.format(value))
-        return Markup('<td data-value="{:.0f}">{}</td>').format(value, self.format(value))
+        return Markup('<td data-value="{}">{}</td>').format(value, self.format(value))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,7 +151,7 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
         values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]
         return Series(label, style, values)
 
-    def counted(label: str, style: str, read: Callable[[ActivityCounts], float | None]) -> Series:
+    def counted(label: str, style: str, read: Callable[[ActivityCounts], int | None]) -> Series:
         values = [read(p.counts) if p.counts else None for p in points]
         return Series(label, style, values, read(total))
 
@@ -168,17 +172,17 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
         counted("Quarantined", "quarantined", attrgetter("newly_quarantined")),
         counted("Expired events", "pending", attrgetter("expired")),
     ]
-    age = [sampled("Age", "pending", "oldest_pending_seconds")]
     latency = [
-        counted(f"p{rank}", f"p{rank}", methodcaller("latency_seconds", rank / 100))
-        for rank in (50, 95, 99)
+        counted(f"p{percent}", f"p{percent}", methodcaller("find_latency_bucket", percent))
+        for percent in (50, 95, 99)
     ]
     return {
-        "depth": Chart("Inbox depth", "depth", "", depth),
-        "throughput": Chart("Arrivals and completions", "count", "Total", throughput),
-        "failures": Chart("Failures", "count", "Total", failures),
-        "age": Chart("Oldest pending event", "age", "", age),
-        "latency": Chart("End-to-end latency", "latency", "Overall", latency),
+        "depth": Chart("Inbox depth", "depth", "", "No sample found open events", depth),
+        "throughput": Chart(
+            "Arrivals and completions", "count", "Total", "No arrivals or completions", throughput
+        ),
+        "failures": Chart("Failures", "count", "Total", "No failures", failures),
+        "latency": Chart("End-to-end latency", "latency", "Overall", "No completions", latency),
     }
 
 

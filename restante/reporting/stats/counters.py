@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 from sqlalchemy.orm import Session
@@ -71,20 +72,14 @@ class ActivityCounts:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.latencies = [a + b for a, b in zip(self.latencies, other.latencies, strict=True)]
 
-    def latency_seconds(self, share: float) -> float | None:
-        """Estimate a latency percentile, given from 0 to 1. Return None if nothing was completed.
+    def find_latency_bucket(self, percent: int) -> int | None:
+        """Return the number of the bucket that holds a percentile, or None if nothing was completed.
 
-        The estimate interpolates within the bucket, on a logarithmic scale like the buckets' own.
-        For the bucket without a bound, it is the bucket's lower end.
+        The percentile is the lowest latency that `percent` of the events did not exceed. Its
+        position within the bucket is unknown.
         """
-        remaining = share * sum(self.latencies)
-        for number, count in enumerate(self.latencies):
-            if count and remaining <= count:
-                high = LATENCY_BUCKETS_MS[min(number, len(LATENCY_BUCKETS_MS) - 1)]
-                low = LATENCY_BUCKETS_MS[number - 1] if number else 1
-                return float(low * (high / low) ** (remaining / count)) / 1000
-            remaining -= count
-        return None
+        totals = list(accumulate(self.latencies))
+        return bisect_left(totals, totals[-1] * percent / 100) if totals[-1] else None
 
 
 class CounterKey(NamedTuple):

@@ -32,11 +32,6 @@ class DepthSample:
     at: datetime
     depth: Depth
 
-    @property
-    def oldest_pending_seconds(self) -> float:
-        """How long the oldest pending event had waited, or 0 if none was pending."""
-        return max(0.0, (self.at - (self.depth.oldest_at or self.at)).total_seconds())
-
 
 @dataclass(frozen=True, slots=True)
 class HistorySlot:

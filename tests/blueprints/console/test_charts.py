@@ -1,10 +1,9 @@
-"""Test the tables behind the charts, and number formats."""
+"""Test the tables behind the charts."""
 
 from __future__ import annotations
 
 import pytest
 
-from blueprints.console.common.filters import format_seconds
 from restante.reporting.stats.series import RANGES
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.events import quarantine_events
@@ -44,9 +43,7 @@ def test_legend_has_no_sample_that_could_contradict_the_tiles(
     make_job("history", world.state.database, counters=world.state.counters).run_once()
     browser = signed_in(world)
     browser.get("/overview?range=1h")
-    assert read_legend(browser, "depth") == ["Pending", "In progress", "Scheduled", "Quarantined"]
-    browser.get(f"/inboxes/{bob.id}/metrics")
-    assert read_legend(browser, "age") == ["Age"]
+    assert read_legend(browser, "depth") == ["Pending"]
 
 
 @pytest.mark.slow
@@ -60,12 +57,10 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
     for path in ("/overview", f"/inboxes/{bob.id}/metrics"):
         for name in RANGES:
             browser.get(f"{path}?range={name}&project=main")
-            assert [read_column(browser, "depth", n)[0] for n in range(4)] == ["3", "0", "0", "1"]
+            assert [read_column(browser, "depth", n)[0] for n in range(2)] == ["3", "1"]
+            assert read_legend(browser, "depth") == ["Pending", "Quarantined"]
             assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
-            assert read_legend(browser, "failures") == [
-                *("Failed attempts 1", "Expired leases 0", "Callback errors 0", "Quarantined 1"),
-                "Expired events 0",
-            ]
+            assert read_legend(browser, "failures") == ["Failed attempts 1", "Quarantined 1"]
             assert sum(map(int, read_column(browser, "throughput", 0))) == 6
     for path in (f"/inboxes/{alice.id}/metrics", "/overview?project=other"):
         browser.get(path)
@@ -92,8 +87,11 @@ def test_unknown_range_or_project_is_an_error(world: World, bob: Caller, query: 
         assert browser.get(f"{path}?{query}").status_code in (400, 422)
 
 
-def test_seconds_are_formatted_with_two_digits() -> None:
-    texts = [format_seconds(s) for s in (None, 0, 0.041, 1.84, 41.2, 192, 9_000, 400_000)]
-    assert [text.replace("\N{NO-BREAK SPACE}", " ") for text in texts] == [
-        *("\N{EN DASH}", "0 s", "41 ms", "1.8 s", "41 s", "3.2 min", "2.5 h", "4.6 d")
-    ]
+def test_chart_without_values_says_so(world: World, alice: Caller, bob: Caller) -> None:
+    alice.publish(bob)
+    sample(world)
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert read_legend(browser, "throughput") == ["Arrived 1"]
+    for name, text in (("failures", "No failures"), ("latency", "No completions")):
+        assert browser.page.one("div", id=f"{name}-data").text == f"{text} in this time range."

@@ -9,21 +9,25 @@ from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
+from sqlalchemy import update
 
+from restante.models.stats import InboxHistory
 from tests.end_to_end.browser.navigation import open_tab
 from tests.end_to_end.browser.seeded_server import SeededServer, publications, seeded_server, send
 from tests.support.databases.per_worker import create_empty
 
 pytestmark = pytest.mark.timeout(300)
 AGENT = "night-batch"
-CHARTS = 3
-"""The agent has had no failures, so the fourth chart is not drawn."""
+CHARTS = 2
+"""The agent has had no failures, so the third chart is not drawn."""
 
 
 @pytest.fixture(scope="module")
 def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
     url = create_empty("sqlite", f"restante_{worker_name}_charts", worker_folder)
     with seeded_server(url, worker_folder, poison=12) as seeded:
+        every_status = update(InboxHistory).values(claimed=1, scheduled=2, quarantined=3)
+        seeded.run(lambda session: session.execute(every_status))
         yield seeded
 
 

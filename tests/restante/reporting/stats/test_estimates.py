@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from datetime import datetime
 
-import pytest
-
 from restante.instrumentation import EngineMetric, Measurement, MetricSource
 from restante.models.stats import LATENCY_COLUMNS
 from restante.reporting.stats.counters import LATENCY_BUCKETS_MS, ActivityCounts, CounterBuffer
@@ -28,15 +26,13 @@ def count_latencies(milliseconds: list[float]) -> ActivityCounts:
     return counts
 
 
-def test_percentiles_are_interpolated_within_their_bucket() -> None:
-    latencies = [100 * 1.005**number for number in range(1_000)]
-    counts = count_latencies(latencies)
-    for share in (0.1, 0.5, 0.75, 0.9):
-        actual = latencies[round(share * len(latencies))] / 1000
-        assert counts.latency_seconds(share) == pytest.approx(actual, rel=0.02)
+def test_percentile_is_in_the_bucket_of_the_event_with_its_rank() -> None:
+    counts = count_latencies([10] * 50 + [11] * 45 + [200] * 4 + [2_000])
+    buckets = [counts.find_latency_bucket(percent) for percent in (50, 51, 95, 96, 99, 100)]
+    assert buckets == [0, 1, 1, 3, 3, 5]
 
 
 def test_percentiles_of_no_events_and_of_the_last_bucket() -> None:
     assert len(LATENCY_BUCKETS_MS) + 1 == len(LATENCY_COLUMNS)
-    assert ActivityCounts().latency_seconds(0.5) is None
-    assert count_latencies([10**12]).latency_seconds(0.5) == LATENCY_BUCKETS_MS[-1] / 1000
+    assert ActivityCounts().find_latency_bucket(50) is None
+    assert count_latencies([10**12]).find_latency_bucket(50) == len(LATENCY_BUCKETS_MS)

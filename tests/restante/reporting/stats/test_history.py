@@ -126,7 +126,8 @@ def test_counts_and_depths_match_the_events(inbox: AgentInbox, database: TestDat
             assert (totals(points), last.depth[:4]) == (counts, depth), (agent_id, project, name)
     last = load_points(inbox, inbox.id)[-1].sample
     assert last is not None
-    assert last.oldest_pending_seconds == pytest.approx(120, abs=20)
+    assert last.depth.oldest_at is not None
+    assert (last.at - last.depth.oldest_at).total_seconds() == pytest.approx(120, abs=20)
     assert sum(sum_counts(load_points(inbox)).latencies) == 10
 
 
