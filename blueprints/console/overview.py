@@ -18,6 +18,7 @@ from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
+from restante.quarantine.causes import MAX_GROUPS
 from restante.reporting.alerts.alert import TenantState
 from restante.reporting.alerts.attention import limit_alerts, load_alerts
 from restante.reporting.alerts.inbox_rules import dismiss_dropped, list_named_inboxes
@@ -81,6 +82,7 @@ def index(session: Session) -> ResponseReturnValue:
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
             "items_loaded": MAX_ITEMS,
+            "causes": MAX_GROUPS,
         },
         figures=_load_figures(tenant, history),
         inbox_count=len(depths),
