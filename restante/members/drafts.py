@@ -18,6 +18,7 @@ from restante.ids import new_id
 from restante.members.sessions import SignedIn
 from restante.models.members import FormDraft, Member
 from restante.storage.clock import database_now
+from restante.storage.loading import change_rows
 
 DRAFT_LIFETIME = timedelta(minutes=30)
 MAX_DRAFTS = 8
@@ -80,3 +81,9 @@ def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | 
         return None
     fields = tuple((name, text) for name, text in orjson.loads(row.fields))
     return Draft(row.action, row.return_path, fields)
+
+
+def delete_draft(session: Session, draft_id: str) -> bool:
+    """Delete a draft that `read_draft` returned. Of two concurrent callers, only one gets True."""
+    statement = delete(FormDraft).where(FormDraft.draft_id == bytes.fromhex(draft_id))
+    return change_rows(session, statement) == 1

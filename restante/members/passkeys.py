@@ -99,7 +99,7 @@ def rename_passkey(
     session: Session, owner: Member, public_id: str, name: str, *, audit: AuditContext
 ) -> None:
     """Rename one of a member's passkeys. Raises NotFound or ValidationFailed."""
-    found, name = _get(session, owner, public_id), check_passkey_name(name)
+    found, name = get_passkey(session, owner, public_id), check_passkey_name(name)
     if name != found.name:
         found.name = name
         session.flush()
@@ -108,7 +108,7 @@ def rename_passkey(
 
 def remove_passkey(session: Session, owner: Member, public_id: str, *, audit: AuditContext) -> None:
     """Remove one of a member's passkeys. Raises NotFound."""
-    _remove(session, owner, _get(session, owner, public_id), audit)
+    _remove(session, owner, get_passkey(session, owner, public_id), audit)
 
 
 def remove_all_passkeys(session: Session, owner: Member, *, audit: AuditContext) -> None:
@@ -123,7 +123,8 @@ def _remove(session: Session, owner: Member, found: Passkey, audit: AuditContext
         _record_change(session, Action.PASSKEY_REMOVE, owner, found, audit)
 
 
-def _get(session: Session, owner: Member, public_id: str) -> Passkey:
+def get_passkey(session: Session, owner: Member, public_id: str) -> Passkey:
+    """Return one of a member's passkeys. Raises NotFound."""
     has_id = Passkey.passkey_id == decode_id(Prefix.PASSKEY, public_id)
     return get_or_raise(session, select(Passkey).where(has_id, Passkey.member_id == owner.id))
 

@@ -8,6 +8,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, forms, permission_required, render_form
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from restante.errors import ValidationFailed
 from restante.members import manage
 from restante.members.links import MemberDisabled
@@ -30,6 +31,7 @@ ROLE_DESCRIPTIONS = {
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
     "device logins, callbacks, members and settings.",
 }
+_ROLE = Value("role", "Role", {Role.OPERATOR: "Operator", Role.TENANT_ADMIN: "Tenant admin"})
 
 
 @blueprint.get("/members")
@@ -48,7 +50,10 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/members/invite")
-@permission_required(Permission.MEMBERS_WRITE, sudo_label="Invite member")
+@permission_required(
+    Permission.MEMBERS_WRITE,
+    sudo=SensitiveAction("Invite member", [Value("email", "Email"), _ROLE]),
+)
 def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
     if member_id := forms.previous_result(session):
@@ -70,7 +75,7 @@ def show(session: Session, member_id: str) -> Response:
 
 
 @blueprint.post("/members/<member_id>/invitation")
-@permission_required(Permission.MEMBERS_WRITE, sudo_label="Create new invitation link")
+@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Create new invitation link"))
 def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
     """Replace the invitation link of a member who has never signed in."""
     member, secret = manage.reinvite_member(session, current_user.admin, member_id)
@@ -78,7 +83,7 @@ def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
 
 
 @blueprint.post("/members/<member_id>/recovery")
-@permission_required(Permission.MEMBERS_WRITE, sudo_label="Create recovery link")
+@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Create recovery link"))
 def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValue:
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
@@ -95,15 +100,17 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
 
 
 @blueprint.post("/members/<member_id>/passkeys/revoke")
-@permission_required(Permission.MEMBERS_DISABLE)
+@permission_required(
+    Permission.MEMBERS_DISABLE, sudo=SensitiveAction("Revoke all passkeys", is_conditional=True)
+)
 def revoke_passkeys(session: Session, member_id: str) -> Response:
-    """Remove all of a member's passkeys, and end their sessions."""
+    """Remove all of a member's passkeys, and end their sessions. One's own require sudo mode."""
     manage.revoke_member_passkeys(session, current_user.admin, member_id)
     return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/role")
-@permission_required(Permission.MEMBERS_WRITE, sudo_label="Change role")
+@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Change role", [_ROLE]))
 def set_role(session: Session, member_id: str) -> Response:
     """Change a member's role."""
     role = request.form.get("role", "")
@@ -140,7 +147,7 @@ def revoke_logins(session: Session, member_id: str) -> Response:
 
 
 @blueprint.post("/members/<member_id>/enable")
-@permission_required(Permission.MEMBERS_WRITE, sudo_label="Enable member")
+@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Enable member"))
 def enable(session: Session, member_id: str) -> Response:
     """Enable a disabled member."""
     manage.enable_member(session, current_user.admin, member_id)

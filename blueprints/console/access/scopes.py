@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -16,6 +16,7 @@ from blueprints.console.common import current_user, permission_required, render_
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
 from blueprints.console.common.lookups import load_live_client, load_names, load_slugs
 from blueprints.console.common.search_steps import search_paging
+from blueprints.console.common.sensitive_actions import REASON, SensitiveAction, Value
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
 from restante.audit.entries import Action
@@ -108,12 +109,22 @@ def preview(session: Session) -> Response:
     return _render_preview(session)
 
 
+def _name_client(session: Session, fields: Mapping[str, str]) -> dict[str, str]:
+    client = _load_client(session, fields)
+    return {client.kind.capitalize(): client.name}
+
+
 @blueprint.post("/scopes/apply")
 @permission_required(
     Permission.GRANTS_REVOKE,
     max_bytes=MAX_FORM_BYTES,
-    draft_label="Preview scope changes",
-    sudo_resume="console.scopes.preview",
+    sudo=SensitiveAction(
+        "Change scopes",
+        [Value("grant", "Add"), Value("previous_grant", "Remove"), REASON],
+        hidden=["client"],
+        targets=_name_client,
+        is_conditional=True,
+    ),
 )
 def apply(session: Session) -> Response:
     """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""
@@ -162,14 +173,18 @@ def _render_preview(session: Session, error: FormError | None = None) -> Respons
     )
 
 
+def _load_client(session: Session, fields: Mapping[str, str]) -> Client:
+    client_id = fields.get("client", "")
+    kind = PrincipalKind.SERVICE if decode_id(Prefix.SERVICE, client_id) else PrincipalKind.AGENT
+    return load_live_client(session, kind, client_id)
+
+
 def _read_changes(session: Session) -> tuple[Client, frozenset[Scope], frozenset[Scope]]:
     """Return the form's client, the scopes to add and the scopes to remove. Raises NotFound.
 
     Only what the member edited counts, so a change that someone else made meanwhile is kept.
     """
-    client_id = request.form.get("client", "")
-    kind = PrincipalKind.SERVICE if decode_id(Prefix.SERVICE, client_id) else PrincipalKind.AGENT
-    client = load_live_client(session, kind, client_id)
+    client = _load_client(session, request.form)
     current = grants.get_grants(session, client.id)
     selected, displayed = (
         parse_scopes(request.form.getlist(name)) for name in ("grant", "previous_grant")

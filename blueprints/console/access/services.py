@@ -12,6 +12,7 @@ from werkzeug import Response
 from blueprints.console.access.scope_editor import load_editor
 from blueprints.console.common import current_user, new_secrets, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.onboarding.snippets import format_environment
 from restante.accounts.clients import list_clients, read_client
 from restante.accounts.default_project import find_only_project
@@ -68,7 +69,12 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/services/new")
-@permission_required(Permission.GRANTS_WRITE, sudo_label="Create service")
+@permission_required(
+    Permission.GRANTS_WRITE,
+    sudo=SensitiveAction(
+        "Create service", [Value("name", "Name"), Value("grant", "Scopes", default="None")]
+    ),
+)
 @submit_once
 def create(session: Session) -> Response:
     """Create a service, and show its secret once."""
@@ -100,7 +106,7 @@ def show(session: Session, service_id: str) -> ResponseReturnValue:
 @blueprint.post("/services/<service_id>/credentials")
 @permission_required(
     Permission.CREDENTIALS_WRITE,
-    sudo_label="Create client secret",
+    sudo=SensitiveAction("Create client secret"),
 )
 @submit_once
 def create_secret(session: Session, service_id: str) -> Response:

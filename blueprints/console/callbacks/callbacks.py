@@ -5,7 +5,7 @@ A view that sends a request holds no transaction while it waits.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
@@ -14,12 +14,14 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.callbacks import callback_status
+from blueprints.console.callbacks.callback_health import callback_origin, masked_path
 from blueprints.console.callbacks.commands import build_commands, build_demo_commands
 from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.filters import duration
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.responses import render_form_error
+from blueprints.console.common.sensitive_actions import REASON, SensitiveAction
 from restante import errors
 from restante.audit.listing import list_entries
 from restante.callbacks.callbacks import CallbackTransition, list_for_review, read_callback
@@ -169,11 +171,21 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
     return others[0] if others else None
 
 
+def _name_callback(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    callback = read_callback(session, current_user.admin, ids["callback_id"])
+    delivers_events = callback.mode is CallbackMode.DELIVER
+    return {
+        "Agent": callback.agent.name,
+        "URL": callback_origin(callback) + masked_path(callback),
+        "Receives": "Events with their payloads" if delivers_events else "Notifications only",
+    }
+
+
 @blueprint.post("/callbacks/<callback_id>/approve")
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo_label="Approve callback",
+    sudo=SensitiveAction("Approve callback", [REASON], targets=_name_callback),
 )
 def approve(callback_id: str) -> Response:
     """Check the callback's URL again, and approve it."""
@@ -184,7 +196,7 @@ def approve(callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo_label="Resume callback",
+    sudo=SensitiveAction("Resume callback", [REASON], targets=_name_callback),
 )
 def resume(callback_id: str) -> Response:
     """Resume a suspended callback. It also gets a new challenge."""
@@ -195,7 +207,7 @@ def resume(callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo_label="Retry challenge",
+    sudo=SensitiveAction("Retry challenge", targets=_name_callback),
 )
 def challenge(callback_id: str) -> Response:
     """Ask the receiver to prove again that it has the secret."""
@@ -277,7 +289,7 @@ def suspend(session: Session, callback_id: str) -> Response:
 @blueprint.post("/callbacks/<callback_id>/secret")
 @permission_required(
     Permission.CALLBACKS_WRITE,
-    sudo_label="Rotate callback secret",
+    sudo=SensitiveAction("Rotate callback secret", targets=_name_callback),
 )
 @forms.submit_once
 def create_secret(session: Session, callback_id: str) -> Response:

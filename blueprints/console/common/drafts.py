@@ -1,12 +1,13 @@
 """Form input that is saved on the server between requests, so that it never appears in a URL.
 
-The guard saves any form that needs a new sign-in or sudo mode, but only if this module lists all
-of the form's fields. Never list a field that can hold a secret.
+The guard saves a form only if all of its fields are listed, either in this module or by its
+`SensitiveAction`. Never list a field that can hold a secret.
 """
 
 from __future__ import annotations
 
 import re
+from urllib.parse import urlencode
 
 import orjson
 from flask import request, url_for
@@ -15,6 +16,8 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.console.common.edit_form import FINGERPRINT_PREFIX
 from blueprints.console.common.responses import referring_page
+from blueprints.console.common.return_link import BACK_FIELD, find_return_url
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.common.user import current_user
 from restante.members.drafts import (
     MAX_ACTION_LENGTH,
@@ -50,10 +53,9 @@ INPUT_FIELDS = frozenset(
 )
 """The fields that take time to fill in. A form that has one of them is worth saving."""
 _SAVABLE_FIELDS = INPUT_FIELDS | {
-    *("form_key", "next", "requested", "client", "copy_of", "decision", "lease", "scheme"),
-    *("role", "project", "preset", "unsigned", "force", "on_quarantine"),
+    *("form_key", "client", "copy_of", "decision", "lease"),
+    *("project", "force", "on_quarantine"),
     *("keep_payload_seconds_unit", "require_signatures", "protocol_mcp", "protocol_a2a"),
-    *("include_own_messages", "allow_loops", "newest_push_only"),
     *("event", "counted", "sender", "status", "since", "until"),
 }
 """The input fields, and the hidden fields and choices that accompany them."""
@@ -65,13 +67,12 @@ _BULK_FIELDS = frozenset({"audit_reason", "rollout", "force"})
 _NOT_FROM_URL = _BULK_FIELDS | {"csrf", "fault", "field"}
 
 
-def save_form(session: Session, owner: SignedIn | Member, *, always: bool) -> str | None:
+def save_form(session: Session, owner: SignedIn | Member) -> str | None:
     """Save the submitted form, and return the draft's id.
 
     Args:
         session: The open transaction.
         owner: The session that owns the draft, or the member if the session has expired.
-        always: Save the form even if it has none of `INPUT_FIELDS`.
 
     Returns:
         None if the form has nothing to save, may hold a secret, or is too large.
@@ -83,10 +84,23 @@ def save_form(session: Session, owner: SignedIn | Member, *, always: bool) -> st
         for name, _ in fields
         if not name.startswith(FINGERPRINT_PREFIX)
     }
-    if not names <= _SAVABLE_FIELDS or not (always or names & INPUT_FIELDS):
+    if not names <= _SAVABLE_FIELDS or not names & INPUT_FIELDS:
         return None
     if request.query_string:
         fields.append((QUERY_FIELD, request.query_string.decode("ascii", "replace")))
+    return _save_if_it_fits(session, owner, Draft(request.path, referring_page(), tuple(fields)))
+
+
+def save_sensitive_form(
+    session: Session, owner: SignedIn | Member, action: SensitiveAction
+) -> str | None:
+    """Save the form of a sensitive action as `save_form` does, even if it is only a button."""
+    fields = [item for item in request.form.items(multi=True) if item[0] != "csrf"]
+    if not action.can_save(name for name, _ in fields):
+        return None
+    # A view can read other parameters of the URL too, but the member would not see them.
+    if back_url := find_return_url():
+        fields.append((QUERY_FIELD, urlencode({BACK_FIELD: back_url})))
     return _save_if_it_fits(session, owner, Draft(request.path, referring_page(), tuple(fields)))
 
 

@@ -17,6 +17,7 @@ from blueprints.console.common.guard import CsrfFailed, SignedOut, WrongHost, is
 from blueprints.console.common.layout import NAV_ITEMS
 from blueprints.console.common.responses import ErrorPage
 from blueprints.console.common.return_link import find_return_url
+from blueprints.console.common.saved_forms import DraftNotFound
 from blueprints.console.login.sudo import sudo_url
 from restante import errors
 from restante.permissions.roles import PermissionDenied, SudoRequired
@@ -39,6 +40,11 @@ _BY_EXCEPTION: dict[type[Exception], ErrorPage] = {
     ),
     PermissionDenied: ErrorPage(403, "Permission denied", "Nothing was changed."),
     errors.NotFound: _NOT_FOUND,
+    DraftNotFound: ErrorPage(
+        404,
+        "Form already submitted or expired",
+        "A saved form can be submitted once, within 30 minutes. This request changed nothing.",
+    ),
     # A page token is part of the URL, so an invalid one is a URL that does not exist.
     errors.PageTokenInvalid: _NOT_FOUND,
     WrongHost: ErrorPage(

@@ -23,6 +23,7 @@ from restante.inbox.publishing.idempotency import lock_value, store_result
 from restante_server.extensions import db
 
 FORM_KEY_FIELD = "form_key"
+SAVED_FORM_FIELD = "saved_form"
 MAX_REASON_LENGTH = 2_000
 NO_REASON = "No reason given"
 INVALID_CHOICE = "This value is not one of the available options"
@@ -120,8 +121,8 @@ def previous_result(session: Session) -> str | None:
 
 
 def _hash_form() -> str:
-    """Hash the form's fields, except the key and the CSRF token, which differs between sessions."""
-    ignored = (FORM_KEY_FIELD, "csrf")
+    """Hash the form's fields, except those that can differ between submissions of one form."""
+    ignored = (FORM_KEY_FIELD, SAVED_FORM_FIELD, "csrf")
     fields = sorted(item for item in request.form.items(multi=True) if item[0] not in ignored)
     encoded = repr(fields).encode("utf-8", "surrogatepass")
     return hashlib.sha256(encoded).hexdigest()

@@ -6,11 +6,10 @@ import functools
 import hmac
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 import flask_login
-from flask import current_app, redirect, request, url_for
+from flask import redirect, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -19,14 +18,15 @@ from blueprints.api_common import BodyLimit
 from blueprints.api_common.admission import admit_remembered
 from blueprints.api_common.auth import requires, signed_in
 from blueprints.api_common.call import read_form
-from blueprints.console.common import drafts, responses
+from blueprints.console.common import drafts, responses, saved_forms
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.common.search_steps import is_search_step
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.common.user import current_user, reload_user
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
 from restante.errors import NotFound, RestanteError
-from restante.members.sessions import SignedIn, find_timed_out_member
+from restante.members.sessions import find_timed_out_member
 from restante.models.members import Member
 from restante.permissions import roles
 from restante_server.extensions import (
@@ -44,7 +44,6 @@ MAX_FORM_BYTES = 16 * 1024
 _SAFE_METHODS = ("GET", "HEAD")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 _PUBLIC_ID = re.compile(r"/([a-z]{2,4}_[0-9a-f]{32})(?=/|$)")
-_SAVED_FORM = "restante_saved_form"
 
 
 class WrongHost(RestanteError):
@@ -59,28 +58,11 @@ class SignedOut(CsrfFailed):
     """The form came from a console page, but the browser is no longer signed in."""
 
 
-@dataclass(frozen=True, slots=True)
-class SavedForm:
-    """How a view's form is saved and resumed when the member must sign in or re-authenticate.
-
-    Attributes:
-        label: The text of the button that finally submits the form.
-        resume: The endpoint that receives the saved form, if it is not the original one.
-        always: Whether the form is saved even if it consists only of a button.
-
-    """
-
-    label: str
-    resume: str | None
-    always: bool
-
-
 def permission_required(
     permission: roles.Permission | None,
     *,
-    sudo_label: str | None = None,
+    sudo: SensitiveAction | None = None,
     draft_label: str = drafts.DEFAULT_LABEL,
-    sudo_resume: str | None = None,
     own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
 ) -> Callable[[View], View]:
@@ -90,21 +72,20 @@ def permission_required(
     same transaction, and again if the transaction is retried. An exception, including `abort`, rolls
     the transaction back. `PermissionDenied` is then written to the audit log, and `SudoRequired`
     leads to re-authentication. In that case, or if the session has expired, the form's input is
-    saved as `drafts` describes, and is offered for submission afterwards.
+    saved and resumed as `saved_forms` describes.
 
     Args:
         permission: The permission that the member's role must include. Some permissions also
             require sudo mode, which is a recent re-authentication.
-        sudo_label: Require sudo mode, and save the form while the member re-authenticates. The
-            label is the text of the button that then submits the form.
-        draft_label: The text of that button for a form that does not require sudo mode.
-        sudo_resume: The endpoint that receives the saved form instead of this view.
+        sudo: Require sudo mode, and describe the action on the page that asks for it. Every form
+            that can require sudo mode needs this.
+        draft_label: For any other form, the text of the button that submits it after a sign-in.
         own_transactions: The view makes an outbound request or a long computation, which no
             transaction may wait for. It runs after the transaction, and receives no database session.
         max_bytes: The size limit of the form.
 
     """
-    needs_sudo = sudo_label is not None or (
+    needs_sudo = (sudo is not None and not sudo.is_conditional) or (
         permission is not None and roles.RULES[permission].requires_sudo
     )
 
@@ -114,6 +95,8 @@ def permission_required(
                 raise roles.permission_error(permission)
             if needs_sudo and not current_user.in_sudo_mode:
                 raise roles.SudoRequired
+            if sudo is not None:
+                saved_forms.restore_confirmed_form(session)
             return None if own_transactions else view(session, **path)
 
         protected = flask_login.login_required(authorize)
@@ -128,13 +111,15 @@ def permission_required(
                     run_transaction(functools.partial(_record_denial, error=error))
                 raise
             except roles.SudoRequired:
-                draft_id = run_transaction(lambda session: _save_form(session, current_user))
+                draft_id = run_transaction(
+                    lambda session: saved_forms.save_form(session, current_user)
+                )
                 raise roles.SudoRequired(draft=draft_id) from None
             finally:
                 flask_login.logout_user()
 
-        form = SavedForm(sudo_label or draft_label, sudo_resume, always=sudo_label is not None)
-        setattr(guarded, _SAVED_FORM, form)
+        form = saved_forms.SavedForm(draft_label if sudo is None else sudo.label, sudo)
+        setattr(guarded, saved_forms.VIEW_ATTRIBUTE, form)
         return requires(signed_in(permission))(guarded)
 
     return decorate
@@ -153,13 +138,6 @@ def _record_denial(session: Session, error: RestanteError) -> None:
     )
     tenant_id, audit = current_user.member.tenant_id, current_user.origin
     record_refusal(session, tenant_id, audit, Action.REQUEST_REFUSE, target, reason=reason)
-
-
-def find_saved_form(path: str) -> SavedForm | None:
-    """Return how to resume the form that posts to `path`, or None if no guarded view takes it."""
-    rule = responses.match_rule(path, "POST")
-    view = None if rule is None else current_app.view_functions[rule.endpoint]
-    return getattr(view, _SAVED_FORM, None)
 
 
 def is_background_request() -> bool:
@@ -236,12 +214,6 @@ def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM
     )
 
 
-def _save_form(session: Session, owner: SignedIn | Member) -> str | None:
-    """Save the submitted form, which has passed the CSRF check, and return the draft's id if any."""
-    form = find_saved_form(request.path) if request.method == "POST" else None
-    return None if form is None else drafts.save_form(session, owner, always=form.always)
-
-
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
     session = db.session()
@@ -253,7 +225,7 @@ def _handle_invalid_session() -> Response:
 def _save_interrupted_form(session: Session, member: Member) -> str | None:
     """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
     if not drafts.is_bulk_form():
-        draft_id = _save_form(session, member)
+        draft_id = saved_forms.save_form(session, member)
         return draft_id and url_for("console.sudo.show_draft", draft_id=draft_id)
     # A selection in a URL can be too long for `next`. Other sites must not cause it to be saved.
     is_long_link = responses.safe_next_url(request.full_path) is None and is_same_origin()

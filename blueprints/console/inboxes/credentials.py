@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -11,6 +12,7 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, forms, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.common.sensitive_actions import SensitiveAction, name_targets
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import format_environment
 from restante.auth import credentials
@@ -38,7 +40,7 @@ def index(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
-@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
+@permission_required(Permission.CREDENTIALS_WRITE, sudo=SensitiveAction("Create client secret"))
 @forms.submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
@@ -51,7 +53,10 @@ def create_secret(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
-@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Register public key")
+@permission_required(
+    Permission.CREDENTIALS_WRITE,
+    sudo=SensitiveAction("Register public key", confidential="a private key"),
+)
 @forms.submit_once
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
@@ -71,8 +76,18 @@ def create_key(session: Session, agent_id: str) -> Response:
     return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id), 303)
 
 
+def _name_login(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    admin = current_user.admin
+    login = credentials.read_credential(
+        session, admin, AGENT, ids["agent_id"], ids["credential_id"]
+    )
+    return name_targets(session, ids) | {"Login": login.label}
+
+
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/extend")
-@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Extend login")
+@permission_required(
+    Permission.CREDENTIALS_WRITE, sudo=SensitiveAction("Extend login", targets=_name_login)
+)
 def extend(session: Session, agent_id: str, credential_id: str) -> Response:
     """Make a login last for 90 days from now."""
     if not credentials.extend_login(session, current_user.admin, agent_id, credential_id):

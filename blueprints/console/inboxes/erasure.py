@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -10,6 +11,7 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, read_reason, read_typed_reason
+from blueprints.console.common.sensitive_actions import REASON, SensitiveAction, name_targets
 from blueprints.console.quarantine.jobs import redirect_to_job
 from restante.accounts.clients import read_client
 from restante.erasure import agents, events
@@ -32,8 +34,19 @@ def confirm_event(session: Session, event_id: str) -> Response:
     return _render_event_form(session, event_id)
 
 
+def _name_event(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    admin = current_user.admin
+    event = inspect_event(session, admin, decode_id(Prefix.EVENT, ids["event_id"]))
+    label = load_labels(session, admin, [event.event_id])[event.event_id]
+    # Many events can have the same title, but their numbers differ.
+    name = ", ".join(filter(None, (label.title, label.number_and_type)))
+    return {"Event": name} | name_targets(session, {"agent_id": event.recipient_id})
+
+
 @blueprint.post("/events/<event_id>/erase")
-@permission_required(Permission.DATA_ERASE, sudo_label="Erase event")
+@permission_required(
+    Permission.DATA_ERASE, sudo=SensitiveAction("Erase event", [REASON], targets=_name_event)
+)
 def erase_event(session: Session, event_id: str) -> Response:
     """Erase an event and its copies."""
     if errors := _check_reason():
@@ -53,7 +66,9 @@ def confirm_agent(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/erase")
-@permission_required(Permission.DATA_ERASE, sudo_label="Erase data")
+@permission_required(
+    Permission.DATA_ERASE, sudo=SensitiveAction("Erase data", [REASON], hidden=["typed"])
+)
 def erase_agent(session: Session, agent_id: str) -> Response:
     """Start the job that erases a removed agent, after checking the reason and the typed name."""
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)

@@ -14,6 +14,7 @@ from werkzeug import Response
 from blueprints.console.common import current_user, login_required, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from restante.errors import RateLimited, ValidationFailed
 from restante.member_notifications.channels import delete_channel, find_channel, save_channel
 from restante.member_notifications.messages import UNREACHABLE
@@ -36,7 +37,7 @@ def index(session: Session) -> Response:
 
 
 @blueprint.post("/account/device-link")
-@permission_required(None, sudo_label="Show QR code")
+@permission_required(None, sudo=SensitiveAction("Sign in on another device"))
 def create_link(session: Session) -> Response:
     """Create a link that signs the member in on another device, and show it once."""
     secret = create_device_link(session, current_user, current_user.origin)

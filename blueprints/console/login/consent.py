@@ -22,6 +22,7 @@ from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.common import cookies, current_user, permission_required, responses
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.guard import check_host
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.common.user import is_local_demo
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
 from blueprints.oauth import authorization_code
@@ -174,7 +175,7 @@ def show(session: Session, draft_id: str) -> ResponseReturnValue:
 
 
 @blueprint.post("/consent/<draft_id>")
-@permission_required(Permission.DEVICES_APPROVE)
+@permission_required(Permission.DEVICES_APPROVE, sudo=SensitiveAction("Review agent login"))
 def decide(session: Session, draft_id: str) -> ResponseReturnValue:
     """Send the member's decision to the client. Without a decision, show the next step."""
     pending, decision = _load_request(session, draft_id), request.form.get("decision")

@@ -17,6 +17,7 @@ from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.lookups import load_slugs
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.onboarding import new_agent
 from restante.auth.oauth.device_approval import (
     DeviceRequest,
@@ -39,6 +40,7 @@ blueprint = Blueprint("device", __name__)
 _MAX_CODE_LENGTH = 64
 _UNKNOWN_AGENT_ID = bytes(16)
 _NEW_AGENT = "new"
+_CONFIDENTIAL = "a device code"
 NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
 _REVIEW, _PICKER = "console/login/device_review.html", "console/login/device_agent.html"
 _NOW_EXISTS = "Someone has just created an agent with this name. Review its scopes."
@@ -55,7 +57,10 @@ def new(session: Session) -> ResponseReturnValue:
 
 
 @blueprint.post("/device")
-@permission_required(Permission.DEVICES_APPROVE, sudo_label="Review device request")
+@permission_required(
+    Permission.DEVICES_APPROVE,
+    sudo=SensitiveAction("Review device request", confidential=_CONFIDENTIAL),
+)
 def confirm(session: Session) -> ResponseReturnValue:
     """Show the device and the scopes that approving it would grant."""
     return _render_review(session, _find_device(session))
@@ -64,7 +69,7 @@ def confirm(session: Session) -> ResponseReturnValue:
 @blueprint.post("/device/approve")
 @permission_required(
     Permission.DEVICES_APPROVE,
-    sudo_label="Approve device",
+    sudo=SensitiveAction("Approve device", confidential=_CONFIDENTIAL),
 )
 def approve(session: Session) -> ResponseReturnValue:
     """Approve the device login with the selected scopes, after creating its agent if it is new."""
@@ -85,7 +90,10 @@ def approve(session: Session) -> ResponseReturnValue:
 
 
 @blueprint.post("/device/refuse")
-@permission_required(Permission.DEVICES_APPROVE, sudo_label="Deny device request")
+@permission_required(
+    Permission.DEVICES_APPROVE,
+    sudo=SensitiveAction("Deny device request", confidential=_CONFIDENTIAL),
+)
 def deny(session: Session) -> ResponseReturnValue:
     """Deny the device login."""
     device = deny_device(

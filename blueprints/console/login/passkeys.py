@@ -6,6 +6,8 @@ the browser, and submits the form with the answer in the field `credential`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from flask import Blueprint, jsonify, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
@@ -16,6 +18,7 @@ from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filters import describe_browser
 from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
 from restante.errors import ValidationFailed
@@ -48,7 +51,7 @@ def start_registration(session: Session) -> Response:
 
 
 @blueprint.post("/account/passkeys/new")
-@login_required
+@permission_required(None, sudo=SensitiveAction("Create passkey", is_conditional=True))
 def create(session: Session) -> ResponseReturnValue:
     """Verify and store the passkey that the browser created."""
     try:
@@ -82,8 +85,12 @@ def rename(session: Session, passkey_id: str) -> Response:
     return redirect(url_for("console.account.index"), 303)
 
 
+def _name_passkey(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    return {"Passkey": passkeys.get_passkey(session, current_user.member, ids["passkey_id"]).name}
+
+
 @blueprint.post("/account/passkeys/<passkey_id>/remove")
-@permission_required(None, sudo_label="Remove passkey")
+@permission_required(None, sudo=SensitiveAction("Remove passkey", targets=_name_passkey))
 @submit_once
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""

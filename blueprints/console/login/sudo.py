@@ -1,17 +1,21 @@
-"""Sudo mode: the member re-authenticates before a sensitive action, and then resumes it."""
+"""Sudo mode: the member re-authenticates on a page that shows the sensitive action.
+
+A passkey or a link completes that action, because a 307 redirect sends the page's form on to it.
+An identity provider returns with a GET, which must change nothing, so one more button follows.
+"""
 
 from __future__ import annotations
 
-from flask import Blueprint, jsonify, redirect, render_template, request, url_for
+from flask import Blueprint, flash, jsonify, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api_common.auth import requires, signed_in
-from blueprints.console.common import current_user, login_required, responses
+from blueprints.console.common import current_user, login_required, responses, saved_forms
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie, set_cookie
 from blueprints.console.common.drafts import QUERY_FIELD
-from blueprints.console.common.guard import check_public_request, find_saved_form
+from blueprints.console.common.guard import check_public_request
 from blueprints.console.login.oidc import redirect_to_provider
 from blueprints.console.login.passkey_forms import (
     FAILURE_MESSAGES,
@@ -25,10 +29,14 @@ from restante.members.drafts import read_draft
 from restante.members.links import LinkRejected, reauthenticate_by_link
 from restante.members.passkeys import PasskeyFailure
 from restante.models.members import LoginMethod
+from restante.models.types import not_null
+from restante.permissions.roles import PermissionDenied
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("sudo", __name__)
 
+UNSAVED_FIELD = "unsaved"
+"""The parameter with the path of a form that was submitted, but could not be saved."""
 LINK_REJECTED = (
     "That link is invalid, expired, already used or for another account. Create a new link and try "
     "again. Open a recovery link or a link for another device instead of pasting it."
@@ -36,7 +44,6 @@ LINK_REJECTED = (
 EDITABLE_FIELDS = {
     "audit_reason": "Reason (saved in the audit log)",
     "name": "Name",
-    "email": "Email",
     "description": "Description",
     "response": "Your response",
     "proposal": "Edited proposal",
@@ -69,7 +76,7 @@ def create(session: Session) -> ResponseReturnValue:
     token = reauthenticate_by_link(session, current_user, secret, audit=current_user.origin)
     if isinstance(token, LinkRejected):
         return _render_form(session, LoginMethod.LINK, error=LINK_REJECTED)
-    return _continue(token, url_after_link(session, current_user, _next_url()))
+    return _continue(session, token, url_after_link(session, current_user, _next_url()))
 
 
 @blueprint.post("/sign-in/again/passkey/options")
@@ -89,7 +96,7 @@ def create_with_passkey(session: Session) -> ResponseReturnValue:
     )
     if isinstance(result, PasskeyFailure):
         return _render_form(session, _choose_method(session), error=FAILURE_MESSAGES[result])
-    return _continue(result, _next_url())
+    return _continue(session, result, _next_url())
 
 
 @blueprint.post("/sign-in/again/oidc")
@@ -100,6 +107,7 @@ def start_oidc() -> Response:
     check_public_request(token)
     if flow is None or token is None:
         return redirect(url_for(".new"), 303)
+    _remind_of_secret()
     return redirect_to_provider(flow, next_url=_next_url(), reauthenticate=True)
 
 
@@ -107,19 +115,26 @@ def start_oidc() -> Response:
 @login_required
 def show_draft(session: Session, draft_id: str) -> str:
     """Show the form that was saved before a sign-in or re-authentication, ready to be submitted."""
-    draft = read_draft(session, current_user, draft_id)
-    form = None if draft is None else find_saved_form(draft.action)
-    if draft is None or form is None:
-        raise NotFound
-    action = draft.action if form.resume is None else url_for(form.resume)
-    query = dict(draft.fields).get(QUERY_FIELD)
+    draft = saved_forms.load_draft(session, draft_id)
+    action, back_url = (
+        saved_forms.build_action_url(draft),
+        draft.return_path or responses.home_url(),
+    )
+    if description := saved_forms.describe_action(session, draft.action, draft):
+        return render_template(
+            "console/login/resume_action.html",
+            description=description,
+            confirmation=saved_forms.format_confirmation(draft_id, description),
+            action=action,
+            back_url=back_url,
+        )
     return render_template(
         "console/login/resume_form.html",
-        action_label=form.label,
-        action=f"{action}?{query}" if query else action,
+        action_label=not_null(saved_forms.find_saved_form(draft.action)).label,
+        action=action,
         fields=[field for field in draft.fields if field[0] != QUERY_FIELD],
         editable_fields=EDITABLE_FIELDS,
-        back_url=draft.return_path or responses.home_url(),
+        back_url=back_url,
     )
 
 
@@ -131,6 +146,7 @@ def sudo_url(draft_id: str | None = None) -> str:
         next_url = responses.safe_next_url(responses.requested_url())
     else:
         next_url = responses.referring_page() or responses.safe_next_url(request.path)
+        return url_for("console.sudo.new", next=next_url, unsaved=request.path)
     return responses.url_with_next("console.sudo.new", next_url)
 
 
@@ -155,9 +171,18 @@ def _render_form(
     session: Session, method: LoginMethod, *, error: str | None = None
 ) -> ResponseReturnValue:
     flow, next_url = app_state().oidc_flow, _next_url()
-    draft_id = parse_draft_url(next_url)
-    draft = None if draft_id is None else read_draft(session, current_user, draft_id)
-    form = None if draft is None else find_saved_form(draft.action)
+    draft_id, draft, description, confirmation = parse_draft_url(next_url), None, None, None
+    try:
+        draft = None if draft_id is None else saved_forms.load_draft(session, draft_id)
+        # Without a draft, the page names the form that was not saved, or that of the next page.
+        path = request.values.get(UNSAVED_FIELD) or next_url.partition("?")[0]
+        description = saved_forms.describe_action(session, draft.action if draft else path, draft)
+    except (NotFound, PermissionDenied):
+        # Raising would roll back the audit entry of a failed attempt, and its count in the rate limit.
+        if draft_id is not None and error is None:
+            raise
+    if draft_id is not None and description is not None:
+        confirmation = saved_forms.format_confirmation(draft_id, description)
     html = render_template(
         "console/login/sudo.html",
         method=method,
@@ -165,11 +190,24 @@ def _render_form(
         needs_passkey=needs_passkey(session, current_user.member),
         next_url=next_url,
         cancel_url=(draft and draft.return_path) or _get_cancel_url(next_url),
-        has_draft=draft is not None,
-        action_label=None if form is None else form.label,
+        description=description,
+        confirmation=confirmation,
+        unsaved=request.values.get(UNSAVED_FIELD),
+        secret=_find_unsaved_secret(),
         error=error,
     )
     return html, 200 if error is None else 403
+
+
+def _find_unsaved_secret() -> str | None:
+    """Return the kind of secret, such as "a key", that kept the submitted form from being saved."""
+    action = saved_forms.find_sensitive_action(request.values.get(UNSAVED_FIELD) or "/")
+    return None if action is None else action.confidential
+
+
+def _remind_of_secret() -> None:
+    if secret := _find_unsaved_secret():
+        flash(f"Your form was not saved, because it can contain {secret}. Submit it again.", "info")
 
 
 def _get_cancel_url(next_url: str) -> str:
@@ -180,8 +218,14 @@ def _get_cancel_url(next_url: str) -> str:
     return next_url if parse_draft_url(next_url) is None else responses.home_url()
 
 
-def _continue(token: str, next_url: str) -> Response:
-    response = redirect(next_url, 303)
+def _continue(session: Session, token: str, next_url: str) -> Response:
+    """Set the new cookie, and go on to the action that the page showed, or else to `next_url`."""
+    draft = read_draft(session, current_user, saved_forms.read_confirmed_id())
+    if draft is not None and saved_forms.find_sensitive_action(draft.action):
+        response = redirect(saved_forms.build_action_url(draft), 307)
+    else:
+        _remind_of_secret()
+        response = redirect(next_url, 303)
     set_cookie(response, SESSION_COOKIE, token)
     return response
 

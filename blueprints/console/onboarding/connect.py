@@ -13,6 +13,7 @@ from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
 from restante.accounts.grants import list_granted_projects
@@ -35,7 +36,10 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/connect")
-@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
+@permission_required(
+    Permission.CREDENTIALS_WRITE,
+    sudo=SensitiveAction("Create client secret", hidden=["project", "client"]),
+)
 @submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it inside the snippets once."""

@@ -21,6 +21,7 @@ from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret
 from blueprints.console.common.responses import NEXT_FIELD, match_rule, safe_next_url
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
@@ -45,6 +46,14 @@ _ERRORS = {
     "capabilities": ("capabilities", "Capabilities"),
 }
 """For each field that a validation error can name, the form's field and the start of the sentence."""
+_VALUES = (
+    Value("name", "Name"),
+    Value("project", "Project"),
+    Value("new_project", "New project"),
+    Value("preset", "Scopes", {preset.name: ", ".join(preset.actions) for preset in PRESETS}),
+    Value("scope", "Other scopes"),
+    Value("capabilities", "Capabilities"),
+)
 
 
 @blueprint.get("/inboxes/new")
@@ -57,7 +66,7 @@ def new(session: Session) -> Response:
 @blueprint.post("/inboxes/new")
 @permission_required(
     Permission.GRANTS_WRITE,
-    sudo_label="Create agent",
+    sudo=SensitiveAction("Create agent", _VALUES, hidden=[NEXT_FIELD, "requested"]),
     max_bytes=MAX_FORM_BYTES,
 )
 @submit_once

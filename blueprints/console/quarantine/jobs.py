@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from flask import Blueprint, redirect, render_template, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required
+from blueprints.console.common.filters import plural
 from blueprints.console.common.forms import paging, submit_once
 from blueprints.console.common.lookups import load_names
+from blueprints.console.common.sensitive_actions import SensitiveAction, name_targets
 from restante.bulk import jobs, remaining
 from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, decode_id, encode_id
@@ -56,10 +60,19 @@ def show(session: Session, job_id: str) -> str:
     )
 
 
+def _name_job(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    job = jobs.read_job(session, current_user.admin, decode_id(Prefix.JOB, ids["job_id"]))
+    agent = name_targets(session, {"agent_id": job.agent_public_id}) if job.agent_public_id else {}
+    return {"Job": f"{job.action.capitalize()} {plural(job.total, 'event')}"} | agent
+
+
 @blueprint.post("/jobs/<job_id>/cancel")
-@permission_required(Permission.EVENTS_REDRIVE)
+@permission_required(
+    Permission.EVENTS_REDRIVE,
+    sudo=SensitiveAction("Stop job", targets=_name_job, is_conditional=True),
+)
 def cancel(session: Session, job_id: str) -> Response:
-    """Stop a job. Events that it has already processed stay as they are."""
+    """Stop a job, without undoing what it has done. Stopping an erasure requires sudo mode."""
     job = jobs.cancel_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
     return redirect(url_for(".show", job_id=job.public_id), 303)
 

@@ -14,6 +14,7 @@ from blueprints.console.common.edit_form import EditForm, TextField, WordsField
 from blueprints.console.common.filters import untrusted
 from blueprints.console.common.forms import submit_once
 from blueprints.console.common.lookups import load_slugs
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, AnswerersForm, render_settings
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
 from restante.accounts.clients import lock_live_client
@@ -25,6 +26,8 @@ from restante.questions.answerers import list_answerers, set_answerers
 from restante.questions.inboxes import create_question_inbox
 
 blueprint = Blueprint("question_inboxes", __name__)
+
+_ANSWERED_BY = Value("answered_by", "Answered by")
 
 
 class QuestionInboxForm(EditForm):
@@ -48,7 +51,15 @@ def new(session: Session) -> Response:
 @blueprint.post("/questions/inboxes/new")
 @permission_required(
     Permission.ANSWERERS_WRITE,
-    sudo_label="Create question inbox",
+    sudo=SensitiveAction(
+        "Create question inbox",
+        [
+            Value("name", "Name"),
+            Value("description", "Description"),
+            Value("project", "Project", default="All projects"),
+            _ANSWERED_BY,
+        ],
+    ),
     max_bytes=MAX_FORM_BYTES,
 )
 @submit_once
@@ -70,7 +81,7 @@ def create(session: Session) -> Response:
 @blueprint.post("/inboxes/<agent_id>/answerers")
 @permission_required(
     Permission.ANSWERERS_WRITE,
-    sudo_label="Save people",
+    sudo=SensitiveAction("Change who answers questions", [_ANSWERED_BY]),
     max_bytes=MAX_FORM_BYTES,
 )
 def update_answerers(session: Session, agent_id: str) -> Response:

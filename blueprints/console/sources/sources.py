@@ -21,6 +21,7 @@ from blueprints.console.common import current_user, edit_form, permission_requir
 from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
@@ -99,6 +100,27 @@ class NewSourceForm(SourceForm):
         field.data = Scheme(field.data)
 
 
+_SOURCE_VALUES = (
+    Value("name", "Name"),
+    Value("project", "Project"),
+    Value("recipients", "Recipients"),
+    Value("types", "Event types", default="All"),
+    Value("ordering_key_pointer", "Ordering key"),
+    Value("supersede_types", "Superseding types"),
+    Value("signature_header", "Signature header"),
+    Value("type_from", "Type field"),
+    Value("id_from", "Identifier field"),
+    Value("title_from", "Title field"),
+    Value.checkbox("include_own_messages", "Include own messages"),
+    Value.checkbox("allow_loops", "Allow loops"),
+)
+_NEW_SOURCE_VALUES = (
+    Value("scheme", "Provider", {scheme: provider.label for scheme, provider in PROVIDERS.items()}),
+    *_SOURCE_VALUES,
+    Value.checkbox("newest_push_only", "Newest push only"),
+)
+
+
 @blueprint.get("/sources")
 @permission_required(Permission.SOURCES_READ)
 def index(session: Session) -> str:
@@ -117,7 +139,7 @@ def new(session: Session) -> Response:
 @blueprint.post("/sources/new")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Create source",
+    sudo=SensitiveAction("Create source", _NEW_SOURCE_VALUES),
     max_bytes=MAX_FORM_BYTES,
 )
 @submit_once
@@ -173,7 +195,7 @@ def edit(session: Session, source_id: str) -> Response:
 @blueprint.post("/sources/<source_id>/edit")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Save source",
+    sudo=SensitiveAction("Save source", _SOURCE_VALUES),
     max_bytes=MAX_FORM_BYTES,
 )
 def update(session: Session, source_id: str) -> Response:
@@ -197,7 +219,7 @@ def confirm_delete(session: Session, source_id: str) -> str:
 
 
 @blueprint.post("/sources/<source_id>/delete")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source")
+@permission_required(Permission.SOURCES_WRITE, sudo=SensitiveAction("Delete source"))
 @submit_once
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
@@ -240,7 +262,9 @@ def edit_secret(session: Session, source_id: str) -> ResponseReturnValue:
 
 
 @blueprint.post("/sources/<source_id>/secret")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Save secret")
+@permission_required(
+    Permission.SOURCES_WRITE, sudo=SensitiveAction("Set signing secret", confidential="a secret")
+)
 def update_secret(session: Session, source_id: str) -> Response:
     """Save the pasted secret. If there is none and the provider allows it, generate one."""
     source = manage.get_source(session, current_user.admin, source_id)
@@ -256,7 +280,7 @@ def update_secret(session: Session, source_id: str) -> Response:
 
 
 @blueprint.post("/sources/<source_id>/revoke-old-secrets")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Revoke old secret")
+@permission_required(Permission.SOURCES_WRITE, sudo=SensitiveAction("Revoke old secret"))
 def revoke_old_secrets(session: Session, source_id: str) -> Response:
     """Stop accepting the secrets that have been replaced."""
     manage.update_source(

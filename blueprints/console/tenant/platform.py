@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 
 from flask import Blueprint, redirect, render_template, request, url_for
@@ -12,13 +12,14 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, paging, submit_once
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from restante import __version__
 from restante.accounts.names import display_names
 from restante.accounts.suspension import change_suspension
 from restante.accounts.tenants import add_tenant, list_tenants, load_tenant_names
 from restante.audit.listing import list_entries
 from restante.auth.server_keys import list_server_keys
-from restante.errors import ValidationFailed
+from restante.errors import NotFound, ValidationFailed
 from restante.models.auth import ServerKey
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Permission
@@ -59,7 +60,13 @@ def tenants(session: Session) -> Response:
 
 
 @blueprint.post("/platform/tenants")
-@permission_required(Permission.TENANTS_WRITE, sudo_label="Create tenant")
+@permission_required(
+    Permission.TENANTS_WRITE,
+    sudo=SensitiveAction(
+        "Create tenant",
+        [Value("name", "Name"), Value.checkbox("unsigned", "Allow unsigned requests", value="ok")],
+    ),
+)
 @submit_once
 def create_tenant(session: Session) -> Response:
     """Create a tenant."""
@@ -80,8 +87,18 @@ def suspend_tenant(session: Session, tenant_id: str) -> Response:
     return _change_suspension(session, tenant_id, suspended=True)
 
 
+def _name_tenant(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    tenant_id = ids["tenant_id"]
+    if (name := load_tenant_names(session, [tenant_id]).get(tenant_id)) is None:
+        raise NotFound
+    return {"Tenant": name}
+
+
 @blueprint.post("/platform/tenants/<tenant_id>/resume")
-@permission_required(Permission.TENANTS_WRITE, sudo_label="Resume tenant")
+@permission_required(
+    Permission.TENANTS_WRITE,
+    sudo=SensitiveAction("Resume tenant", hidden=["page"], targets=_name_tenant),
+)
 def resume_tenant(session: Session, tenant_id: str) -> Response:
     """Resume a suspended tenant."""
     return _change_suspension(session, tenant_id, suspended=False)

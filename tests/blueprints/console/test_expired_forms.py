@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 from dataclasses import asdict
@@ -155,8 +156,17 @@ def test_every_form_with_text_is_restored_unless_it_has_a_secret(
             assert browser.heading == "Review and submit", (action, fields)
             restored = browser.page.one("main").one("form")
             assert restored.attributes["action"] == action
-            assert browser.page.form(action) == fields | {"csrf": restored_token(restored)}
+            submitted = browser.page.form(action)
+            if confirmation := submitted.pop("saved_form", None):
+                submitted |= read_saved_fields(world, confirmation)
+            assert submitted == fields | {"csrf": restored_token(restored)}
             assert drafts.DEFAULT_LABEL not in restored.buttons(), action
+
+
+def read_saved_fields(world: World, confirmation: str) -> dict[str, str]:
+    """Return the fields of a sensitive action, which stay on the server."""
+    (row,) = (row for row in list_drafts(world) if confirmation.startswith(row.draft_id.hex()))
+    return dict(json.loads(row.fields))
 
 
 def restored_token(form: Element) -> str:

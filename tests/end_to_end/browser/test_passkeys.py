@@ -11,13 +11,15 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
+from tests.blueprints.console.support.browser import make_member
 from tests.end_to_end.browser.accessibility import check_page
 from tests.end_to_end.browser.navigation import open_tab, press
 from tests.end_to_end.browser.passkeys import VirtualAuthenticator, age_sessions
-from tests.end_to_end.browser.seeded_server import SeededServer, seeded_server
+from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
 from tests.support.programs.axe_core import script
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.world import verbs
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -66,17 +68,46 @@ def test_enrol_sign_in_confirm_and_resume(page: Page, server: SeededServer) -> N
     age_sessions(database, timedelta(minutes=11))
     page.get_by_label("Email").press("Enter")
     check_page(page, "Confirm your identity")
+    expect(page.locator("#action")).to_contain_text("support@example.com")
     press(page, "Confirm with passkey")
-    press(page, "Invite member")
     page.get_by_role("heading", name="Invitation for support@example.com").wait_for()
+    page.reload()
+    check_page(page, "Form already submitted or expired")
 
     page.goto("/members/invite")
     page.get_by_label("Email").fill("billing@example.com")
     age_sessions(database, timedelta(hours=1))
     page.get_by_label("Email").press("Enter")
     press(page, "Sign in with a passkey")
+    check_page(page, "Review and submit")
     press(page, "Invite member")
     page.get_by_role("heading", name="Invitation for billing@example.com").wait_for()
+
+
+def test_passkey_applies_the_previewed_scope_change_once(page: Page, server: SeededServer) -> None:
+    VirtualAuthenticator(page)
+    admin = make_member(server.world, TENANT, Role.TENANT_ADMIN, "scopes@example.com")
+    agent = server.world.agent(TENANT, "invoices", verbs("billing", "read"))
+    page.goto(f"/sign-in/{server.run(lambda s: create_link(s, admin, LinkPurpose.SIGN_IN))}")
+    press(page, "Sign in")
+    press(page, "Create passkey")
+    page.wait_for_url("/overview")
+
+    page.goto(f"/inboxes/{agent.id}/grants")
+    age_sessions(server.world.state.database, timedelta(minutes=11))
+    page.locator("[name=grant][value='agent:billing:claim']").check()
+    press(page, "Preview changes")
+    page.get_by_label("Reason").fill("It handles invoices now.")
+    press(page, "Apply changes")
+    check_page(page, "Confirm your identity")
+    expect(page.locator("#action dd")).to_have_text(
+        ["Change scopes", "invoices", "agent:billing:claim", "It handles invoices now."]
+    )
+    press(page, "Confirm with passkey")
+    expect(page.get_by_text("Changes applied.")).to_be_visible()
+    expect(page.locator("[name=grant][value='agent:billing:claim']")).to_be_checked()
+    page.go_back()
+    check_page(page, "Form already submitted or expired")
 
 
 def test_recovery_link_replaces_a_lost_passkey(

@@ -71,7 +71,7 @@ def test_form_is_restored_after_session_timeout(
     browser.follow()
     browser.signs_in(operator)
     browser.follow()
-    assert browser.page.form("/members/invite")["email"] == "new@example.com"
+    assert "new@example.com" in browser.page.one("dl", id="action").text
     assert ("member.invite", "done") not in actions(world)[-2:], "the action has not run yet"
     browser.send("/members/invite")
     assert ("member.invite", "done") in actions(world)

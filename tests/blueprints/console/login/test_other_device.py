@@ -99,6 +99,8 @@ def test_links_cannot_prolong_a_session(world: World, laptop: Browser) -> None:
     confirmation = phone.post(CREATE, {"csrf": phone.token()}).location
     assert confirmation.startswith(CONFIRM)
     present(phone, key, confirmation)
-    assert show_link(phone)
+    phone.follow()
+    phone.follow()
+    assert phone.page.one("code", id="link").text
     world.pass_time(601)
     assert laptop.post(CREATE, {"csrf": laptop.token()}).location.startswith(CONFIRM)

@@ -143,7 +143,7 @@ def test_same_email_has_a_separate_passkey_in_each_tenant(world: World, key: Aut
         assert f"access only to {name}" in browser.page.text
 
 
-def test_saved_form_resumes_after_confirmation(
+def test_confirmation_completes_the_saved_form(
     world: World, browser: Browser, key: Authenticator
 ) -> None:
     browser.get("/members/invite")
@@ -153,7 +153,7 @@ def test_saved_form_resumes_after_confirmation(
     present(browser, key, location)
     assert browser.cookie() != previous
     browser.follow()
-    assert browser.send("/members/invite").status_code == 200
+    assert browser.heading == "Invitation for new@example.com"
 
 
 def test_saved_form_resumes_after_an_idle_hour(
@@ -165,7 +165,7 @@ def test_saved_form_resumes_after_an_idle_hour(
     location = browser.send("/members/invite", email="new@example.com").headers["Location"]
     present(browser, key, location)
     browser.follow()
-    assert browser.page.form("/members/invite")["email"] == "new@example.com"
+    assert "new@example.com" in browser.page.one("dl", id="action").text
 
 
 def test_live_refresh_of_an_expired_session_remembers_the_page(

@@ -12,10 +12,15 @@ from werkzeug.test import TestResponse
 from restante.accounts.grants import get_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
-from restante.members.links import create_link
 from restante.models.auth import Credential
-from restante.models.members import LinkPurpose, Role
-from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
+from restante.models.members import Role
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    make_member,
+    reauthenticate,
+    signed_in,
+)
 from tests.blueprints.console.support.logins import device, poll_device
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
 from tests.support.caps import lower_caps
@@ -118,12 +123,9 @@ def test_form_survives_reauthentication(world: World) -> None:
     browser.get(PATH)
     world.pass_time(900)
     browser.send(PATH, name="packer", project="", new_project="shop", capabilities="pack")
-    browser.follow()
     assert read_grants(world) is None
-    link = world.state.database.run(lambda s: create_link(s, member, LinkPurpose.SIGN_IN))
-    browser.send("/sign-in/again", link=str(link))
-    browser.follow()
-    assert browser.submit(PATH).status_code == 200
+    reauthenticate(browser, member)
+    assert browser.follow().status_code == 200
     assert read_grants(world) == set(verbs("shop", "read", "claim", "publish", "memory"))
 
 

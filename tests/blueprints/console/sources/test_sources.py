@@ -87,7 +87,7 @@ def test_settings_forms_survive_reauthentication(world: World, alice: Caller) ->
         world.pass_time(601)
         browser.send(path, **{**fields, "name": path, "types": "push\r\nissues"})
         reauthenticate(browser, who)
-        browser.get(browser.send(path).headers["Location"].partition("/secret")[0])
+        browser.get(browser.answer.headers["Location"].partition("/secret")[0])
         assert browser.heading.startswith(path)
         assert "push issues" in browser.page.one("section", id="settings").text
 

@@ -30,6 +30,7 @@ class Browser:
     address: str = "192.0.2.9"
     client: FlaskClient = field(init=False)
     answer: TestResponse = field(init=False)
+    last_form: dict[str, str] = field(init=False)
 
     def __post_init__(self) -> None:
         self.client = self.world.app.test_client()
@@ -58,7 +59,8 @@ class Browser:
         return self.ask("GET", path, **kwargs)
 
     def post(self, path: str, data: dict[str, str] | None = None, **kwargs: Any) -> TestResponse:
-        return self.ask("POST", path, data=data or {}, **kwargs)
+        self.last_form = data or {}
+        return self.ask("POST", path, data=self.last_form, **kwargs)
 
     def send(self, action: str, index: int = 0, **typed: str) -> TestResponse:
         """Fill in the form of the page that has this action, and send it."""
@@ -68,6 +70,8 @@ class Browser:
     def follow(self) -> TestResponse:
         """Follow the current response's redirect, if it has one."""
         location = self.answer.headers.get("Location")
+        if self.answer.status_code == 307:
+            return self.post(self.answer.location, self.last_form)
         return self.answer if location is None else self.get(location)
 
     def submit(self, action: str, **typed: str) -> TestResponse:
@@ -129,11 +133,11 @@ def actions(world: World) -> list[tuple[str, str]]:
 
 
 def reauthenticate(browser: Browser, operator: Member) -> None:
-    """Reauthenticate with a new link and follow the redirect."""
+    """Confirm with a new link on the page that the browser was sent to, and follow the redirect."""
     browser.follow()
     link = browser.world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
     browser.send("/sign-in/again", link=str(link))
-    assert browser.answer.status_code == 303
+    assert browser.answer.status_code in (303, 307)
     browser.follow()
 
 
