@@ -18,6 +18,8 @@ from tests.blueprints.console.support.browser import (
     actions,
     add_colleague,
     audit_entries,
+    make_member,
+    reauthenticate,
     signed_in,
 )
 from tests.blueprints.console.support.callbacks import CallbackSetup
@@ -280,6 +282,19 @@ def test_decisions_require_recent_authentication(webhook: CallbackSetup) -> None
         )
         assert response.headers["Location"].startswith("/sign-in/again"), step
     assert webhook.row(callback_id).status == "pending_approval"
+
+
+def test_confirmation_completes_an_approval(webhook: CallbackSetup) -> None:
+    """This view runs outside the transaction that restores its form."""
+    callback_id = registered(webhook.agent)
+    member = make_member(webhook.world, role=Role.TENANT_ADMIN, email="second@example.com")
+    browser = signed_in(webhook.world, member)
+    webhook.world.pass_time(601)
+    form = {"csrf": browser.token(), "audit_reason": "agreed"}
+    browser.post(f"/callbacks/{callback_id}/approve", form)
+    reauthenticate(browser, member)
+    assert webhook.row(callback_id).status == "active"
+    assert "agreed" in audit_entries(webhook.world)[-1].reason
 
 
 def test_suspending_and_rejecting_need_no_recent_authentication(webhook: CallbackSetup) -> None:
