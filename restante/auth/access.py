@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection
 from functools import cache
 
@@ -46,7 +45,7 @@ def load_claimable_projects(
     return claimable
 
 
-def load_unhindered_projects(session: Session, tenant_id: bytes) -> dict[bytes, set[bytes]]:
+def load_unhindered_projects(session: Session, tenant_id: bytes) -> dict[bytes, frozenset[bytes]]:
     """Return the ids of projects in which a tenant's agents certainly may claim, by agent id.
 
     One statement covers the usual agent, which is active, is not paused, and has a credential that
@@ -55,7 +54,9 @@ def load_unhindered_projects(session: Session, tenant_id: bytes) -> dict[bytes, 
     projects = load_projects(session, tenant_id)
     covered = {slug: {project.id} for slug, project in projects.items()}
     covered[ALL_PROJECTS] = {project.id for project in projects.values()}
-    by_scope = {str(ProjectScope(slug, ScopeAction.CLAIM)): ids for slug, ids in covered.items()}
+    by_scope = {
+        str(ProjectScope(slug, ScopeAction.CLAIM)): frozenset(ids) for slug, ids in covered.items()
+    }
     credential = (
         select_all_usable_credentials(session)
         .with_only_columns(Credential.credential_id)
@@ -73,7 +74,8 @@ def load_unhindered_projects(session: Session, tenant_id: bytes) -> dict[bytes, 
         .where(credential.scalar_subquery().is_not(None))
         .where(GrantedScope.scope.like(f"%:{ScopeAction.CLAIM}"))
     )
-    found = defaultdict[bytes, set[bytes]](set)
-    for agent_id, scope in session.execute(query).all():
-        found[agent_id].update(by_scope.get(scope, ()))
+    found = dict[bytes, frozenset[bytes]]()
+    for agent_id, scope in session.connection().execute(query).all():
+        if ids := by_scope.get(scope):
+            found[agent_id] = found[agent_id] | ids if agent_id in found else ids
     return found

@@ -6,7 +6,8 @@ because `symptoms` finds its inbox.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 
 from sqlalchemy import select
 
@@ -15,7 +16,7 @@ from restante.auth.access import load_claimable_projects, load_unhindered_projec
 from restante.callbacks.monitoring.health import list_agents_with_failing_callback
 from restante.context import context
 from restante.inbox.state.outages import LONG_OUTAGE, MAX_REPORT_GAP
-from restante.lifecycle import ENDED_STATES, State
+from restante.lifecycle import ENDED_STATES, State, has_passed
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import InboxEvent, InboxOutage, Presence
@@ -54,15 +55,16 @@ def check_access(inboxes: InboxSet, *, only_due: bool) -> list[Finding]:
     Args:
         only_due: Skip the agents that may still be being set up. This saves most of the work.
     """
-    cutoff, wanted = inboxes.now - LONG_WAIT, dict[bytes, set[bytes]]()
-    for depth in inboxes.depths:
-        may_skip = only_due and (depth.total.oldest_at or inboxes.now) > cutoff
-        if may_skip and inboxes.get_settings(depth.recipient_id).may_claim:
-            continue
-        if projects := _list_projects(depth):
-            wanted[depth.recipient_id] = projects
-    denied = _list_denied(inboxes, wanted)
-    totals = {depth.recipient_id: depth.total for depth in inboxes.depths} if denied else {}
+    depths, cutoff = inboxes.depths, inboxes.now - LONG_WAIT
+    if only_due:
+        depths = [
+            depth
+            for depth in depths
+            if has_passed(depth.total.oldest_at, cutoff)
+            or not inboxes.get_settings(depth.recipient_id).may_claim
+        ]
+    denied = _list_denied(inboxes, depths)
+    totals = {depth.recipient_id: depth.total for depth in depths} if denied else {}
     return [
         Finding(
             Reason.UNANSWERABLE if settings.answered_by_people else Reason.ACCESS,
@@ -74,22 +76,20 @@ def check_access(inboxes: InboxSet, *, only_due: bool) -> list[Finding]:
     ]
 
 
-def _list_projects(depth: InboxDepth) -> set[bytes]:
-    """Return the ids of the projects in which an inbox has claimable events."""
-    return {group.project_id for group in depth.pending_groups if group.state == _CLAIMABLE}
-
-
-def _list_denied(inboxes: InboxSet, wanted: Mapping[bytes, set[bytes]]) -> list[bytes]:
-    """Return the agents for which nobody can handle the events of a wanted project, by its id.
+def _list_denied(inboxes: InboxSet, depths: Sequence[InboxDepth]) -> list[bytes]:
+    """Return the agents that have claimable events which nobody can handle.
 
     Each step clears most agents with less work than the next.
     """
     session, tenant_id, denied = inboxes.session, not_null(inboxes.tenant_id), list[bytes]()
-    if len(wanted) > INBOXES_PER_BATCH:
-        usual = load_unhindered_projects(session, tenant_id)
-        wanted = {
-            id_: each for id_, each in wanted.items() if not each.issubset(usual.get(id_, ()))
-        }
+    usual = load_unhindered_projects(session, tenant_id) if len(depths) > INBOXES_PER_BATCH else {}
+    wanted = defaultdict[bytes, set[bytes]](set)
+    for depth in depths:
+        for group in depth.pending_groups:
+            if group.state == _CLAIMABLE and group.project_id not in usual.get(
+                depth.recipient_id, ()
+            ):
+                wanted[depth.recipient_id].add(group.project_id)
     for ids in iter_batches(wanted):
         claiming_ids = [id_ for id_ in ids if inboxes.get_settings(id_).may_claim]
         allowed = load_claimable_projects(session, tenant_id, claiming_ids)
@@ -102,12 +102,15 @@ def _list_denied(inboxes: InboxSet, wanted: Mapping[bytes, set[bytes]]) -> list[
 def check_capacity(inboxes: InboxSet) -> list[Finding]:
     """Find the inboxes in which a project is at least 80% full, fullest first."""
     server_limit, shares = context(inboxes.session).limits.max_pending, dict[Finding, float]()
+    unusual = inboxes.unusual_settings if inboxes.depths else {}
     for depth in inboxes.depths:
-        settings = inboxes.get_settings(depth.recipient_id)
-        limit = min(settings.max_pending or server_limit, server_limit)
-        may_be_full = depth.total.pending + depth.total.scheduled >= NEARLY_FULL * limit
+        total, settings = depth.total, unusual.get(depth.recipient_id)
+        limit = (
+            min(settings.max_pending or server_limit, server_limit) if settings else server_limit
+        )
+        may_be_full = total.pending + total.scheduled >= NEARLY_FULL * limit
         is_full = may_be_full and depth.unsettled >= NEARLY_FULL * limit
-        if is_full and settings.status is not ClientStatus.REMOVED:
+        if is_full and not (settings and settings.status is ClientStatus.REMOVED):
             finding = Finding(Reason.FULL, depth.recipient_id, events=depth.unsettled)
             shares[finding] = depth.unsettled / limit
     return sorted(shares, key=lambda finding: -shares[finding])
@@ -125,10 +128,12 @@ def check_callbacks(inboxes: InboxSet) -> list[Finding]:
 
 def check_pauses(inboxes: InboxSet) -> list[Finding]:
     """Find the paused inboxes that have pending events."""
+    unusual = inboxes.unusual_settings if inboxes.depths else {}
     return [
         Finding(Reason.PAUSED, depth.recipient_id)
         for depth in inboxes.depths
-        if (settings := inboxes.get_settings(depth.recipient_id)).paused
+        if (settings := unusual.get(depth.recipient_id))
+        and settings.paused
         and settings.status is ClientStatus.ACTIVE
         and depth.total.pending
     ]

@@ -14,6 +14,7 @@ The rules look only at what happens to the events. The same table is in docs/how
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from operator import attrgetter
 
 from sqlalchemy import func, select
 
@@ -23,7 +24,7 @@ from restante.models.accounts import ClientStatus
 from restante.models.inbox import Inbox
 from restante.models.stats import InboxHistory, InboxProgress
 from restante.reporting.inboxes.activity import HISTORY_LAG, count_throughput, load_handled_times
-from restante.reporting.inboxes.backlogs import LONG_WAIT, Backlogs
+from restante.reporting.inboxes.backlogs import LONG_WAIT, SHORT_WAIT, Backlogs
 from restante.reporting.inboxes.findings import Finding, InboxSet
 from restante.reporting.inboxes.reasons import Reason
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
@@ -73,20 +74,22 @@ def check_failing(inboxes: InboxSet, backlogs: Backlogs) -> list[Finding]:
 def check_overdue(inboxes: InboxSet, backlogs: Backlogs) -> list[Finding]:
     """Find the inboxes with overdue work. By default, questions for people wait as long as they must."""
     now, findings = inboxes.now, []
+    by_default, at_earliest = now - LONG_WAIT, now - SHORT_WAIT
     for agent_id, backlog in backlogs.items():
-        if backlog.is_healthy(now):
+        since, runs = backlog.since or now, backlog.runs
+        if since > at_earliest and not runs:
             continue
-        settings, runs = inboxes.get_settings(agent_id), backlog.runs
-        if settings.max_wait_seconds:
-            starts = backlog.since, runs and runs.since
-        elif not settings.answered_by_people:
-            starts = None if backlog.has_only_missed else backlog.since, runs and runs.silent_since
+        settings = inboxes.get_settings(agent_id)
+        if seconds := settings.max_wait_seconds:
+            since = min(since, runs.since) if runs else since
+            is_overdue = now - since >= timedelta(seconds=seconds)
         else:
-            continue
-        since = min(starts[0] or now, starts[1] or now)
-        if now - since >= get_wait_limit(settings.max_wait_seconds):
+            since = now if backlog.has_only_missed else since
+            since = min(since, runs.silent_since) if runs else since
+            is_overdue = since <= by_default and not settings.answered_by_people
+        if is_overdue:
             findings.append(Finding(Reason.OVERDUE, agent_id, since))
-    return sorted(findings, key=lambda finding: finding.since or now)
+    return sorted(findings, key=attrgetter("since"))
 
 
 def get_wait_limit(max_wait_seconds: int | None) -> timedelta:

@@ -51,7 +51,8 @@ def _load_online_agents(inboxes: InboxSet, among: Collection[bytes]) -> dict[byt
         .where(inboxes.includes(Callback.tenant_id, Callback.agent_id, among))
         .where(Callback.status == CallbackStatus.ACTIVE)
     )
-    return {id_: bool(works) for id_, works in inboxes.session.execute(union_all(seen, called))}
+    rows = inboxes.session.connection().execute(union_all(seen, called)).all()
+    return {agent_id: bool(works) for agent_id, works in rows}
 
 
 _GROUPS = {False: 0, True: 1, None: 2}

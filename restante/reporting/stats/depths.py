@@ -152,7 +152,7 @@ def _load_counts(session: Session, inboxes: Any, **values: Any) -> dict[bytes, l
     """Return the rows of `_select_depths` by inbox id."""
     counts = defaultdict[bytes, list[Any]](list)
     query = _select_depths(inboxes, session.connection().dialect.name)
-    for row in session.execute(query, values).all():
+    for row in session.connection().execute(query, values).all():
         counts[row[0]].append(row[1:])
     return counts
 
