@@ -14,7 +14,7 @@ from blueprints.console.common import responses
 from blueprints.console.common.cookies import SESSION_COOKIE, find_theme, read_cookie
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
-from blueprints.console.common.layout import NAV_ITEMS
+from blueprints.console.common.layout import NAV_ITEMS, SETTINGS_TABS
 from blueprints.console.common.responses import ErrorPage
 from blueprints.console.common.return_link import find_return_url
 from blueprints.console.login.sudo import sudo_url
@@ -107,7 +107,8 @@ def render_error(error: Exception) -> Response:
         message = f"{page.title}. {text} Request ID: {request_id(request)}"
         return responses.render_form_error(message, page.status)
     suggest = page is _NOT_FOUND and read_cookie(SESSION_COOKIE) is not None
-    sections = [item for item in NAV_ITEMS if suggest and request.path.startswith(f"{item.path}/")]
+    lists = (*NAV_ITEMS, *SETTINGS_TABS) if suggest else ()
+    sections = [item for item in lists if request.path.startswith(f"{item.path}/")]
     html = render_template(
         "console/error.html",
         request_id=request_id(request),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
 
@@ -46,8 +46,6 @@ class NavItem:
     permission: Permission
     key: str = ""
     """The keyboard shortcut that follows `g`."""
-    group: str = ""
-    """The heading under which the item appears."""
     icon: str = ""
     """The icon, if it is not named like the item."""
 
@@ -78,13 +76,16 @@ NAV_ITEMS = (
     NavItem("scopes", "Scopes", Permission.AGENTS_READ, key="s"),
     NavItem("assignments", "Assignments", Permission.EVENTS_READ, key="a"),
     NavItem("rooms", "Rooms", Permission.EVENTS_READ, key="r"),
-    NavItem("projects", "Projects", Permission.AGENTS_READ, group="Tenant"),
-    NavItem("services", "Services", Permission.AGENTS_READ, group="Tenant"),
-    NavItem("members", "Members", Permission.MEMBERS_READ, group="Tenant"),
-    NavItem("settings", "Settings", Permission.SETTINGS_WRITE, group="Tenant"),
-    NavItem("audit", "Audit log", Permission.AUDIT_READ, group="Tenant"),
-    NavItem("platform", "Platform", Permission.TENANTS_READ, group="Server"),
+    NavItem("platform", "Platform", Permission.TENANTS_READ),
 )
+SETTINGS_TABS = (
+    NavItem("settings", "General", Permission.SETTINGS_WRITE),
+    NavItem("projects", "Projects", Permission.AGENTS_READ),
+    NavItem("services", "Services", Permission.AGENTS_READ),
+    NavItem("members", "Members", Permission.MEMBERS_READ),
+    NavItem("audit", "Audit log", Permission.AUDIT_READ),
+)
+"""The tenant's pages. The sidebar's Settings link opens the first that the member may see."""
 _SECTIONS = {
     "callback_attempts": "callbacks",
     "bulk_cancel": "events",
@@ -122,7 +123,7 @@ def build_template_context() -> dict[str, Any]:
         **(_load_layout(db.session()) if db.session().in_transaction() else {}),
         "csrf": cookies.csrf_token(cookies.read_cookie(cookies.SESSION_COOKIE) or ""),
         "form_key": new_form_key(),
-        "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],
+        **_build_navigation(),
         "section": _SECTIONS.get(name, name),
         "current_url": current_url,
         "return_url": find_return_url(),
@@ -130,6 +131,15 @@ def build_template_context() -> dict[str, Any]:
         "is_first_page": "page" not in request.values,
         "is_search_step": is_search_step(),
     }
+
+
+def _build_navigation() -> dict[str, list[NavItem]]:
+    """Return the sidebar's links and the tabs of Settings that the member may open."""
+    items = [item for item in NAV_ITEMS if current_user.can(item.permission)]
+    tabs = [tab for tab in SETTINGS_TABS if current_user.can(tab.permission)]
+    if tabs:
+        items.append(replace(tabs[0], title="Settings", icon="settings"))
+    return {"nav_items": items, "settings_tabs": tabs}
 
 
 def _load_layout(session: Session) -> dict[str, Any]:

@@ -157,12 +157,48 @@ def list_more(browser: Browser, path: str) -> list[str]:
     return [link.text for link in browser.page.one("nav", id="main-nav").one("details").all("a")]
 
 
-def test_sidebar_shows_a_feature_once_the_tenant_uses_it(world: World) -> None:
+def test_sidebar_shows_a_feature_once_the_tenant_uses_it(world: World, alice: Caller) -> None:
     browser = signed_in(world)
-    assert list_more(browser, "/overview") == ["Assignments", "Rooms", "Services"]
-    assert list_more(browser, "/rooms") == ["Assignments", "Services"]
-    world.service("acme", "billing", ["tenant:agents:read"])
     assert list_more(browser, "/overview") == ["Assignments", "Rooms"]
+    assert list_more(browser, "/rooms") == ["Assignments"]
+    alice.post("rooms", {"project": "main", "name": "standup", "members": [alice.id]})
+    assert list_more(browser, "/overview") == ["Assignments"]
+
+
+def read_links(browser: Browser, label: str) -> dict[str, str | None]:
+    """Return the `aria-current` of each link in a navigation, by the link's URL."""
+    links = browser.page.one("nav", **{"aria-label": label}).all("a")
+    return {link.attributes["href"]: link.attributes.get("aria-current") for link in links}
+
+
+@pytest.mark.parametrize(
+    ("role", "tabs"),
+    [
+        (Role.TENANT_ADMIN, ["/settings", "/projects", "/services", "/members", "/audit"]),
+        (Role.OPERATOR, ["/projects", "/services", "/audit"]),
+    ],
+)
+def test_one_sidebar_entry_leads_to_the_settings_that_a_role_may_open(
+    world: World, role: Role, tabs: list[str]
+) -> None:
+    browser = signed_in(world, role=role)
+    for path in tabs:
+        assert browser.get(path).status_code == 200
+        assert read_links(browser, "Settings") == dict.fromkeys(tabs) | {path: "page"}
+        sidebar = read_links(browser, "Console")
+        assert sidebar.keys() & tabs == {tabs[0]}
+        current = {url: value for url, value in sidebar.items() if value}
+        assert current == {tabs[0]: "page" if path == tabs[0] else "true"}
+
+
+def test_page_below_a_settings_tab_shows_where_it_belongs(world: World) -> None:
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get("/projects/main")
+    assert read_links(browser, "Settings")["/projects"] == "true"
+    breadcrumbs = browser.page.one("ol", **{"class": "crumbs"}).all("a")
+    assert [link.attributes["href"] for link in breadcrumbs] == ["/settings", "/projects"]
+    browser.get("/scopes")
+    assert not browser.page.all("nav", **{"aria-label": "Settings"})
 
 
 def test_six_tabs_lead_to_all_pages_of_an_agent(world: World, alice: Caller) -> None:

@@ -214,10 +214,9 @@ def test_member_has_read_only_access(world: World, ci: Caller) -> None:
         actions_there = {item.attributes.get("action", "") for item in browser.page.all("form")}
         assert actions_there <= {"", "/search", "/theme", "/sign-out", "/services"}, path
         assert not browser.page.all("a", href="/services/new")
-    rail = browser.page.one("nav", **{"aria-label": "Console"}).text
-    assert "Projects" in rail
-    assert "Settings" not in rail
-    assert "Members" not in rail
+    assert browser.page.all("a", href="/projects")
+    assert not browser.page.all("a", href="/settings")
+    assert not browser.page.all("a", href="/members")
     for path in ("/settings", "/members", "/services/new", "/members/invite"):
         assert browser.get(path).status_code == 403, path
 
