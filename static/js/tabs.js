@@ -1,7 +1,8 @@
-/* On a phone, a row of tabs or counts scrolls sideways. Start with its current link in the middle. */
+/* On a phone, a row of tabs, counts or choices scrolls sideways. Start with its current item in the middle. */
 "use strict";
-for (const link of document.querySelectorAll("[data-scroll-to-current] > [aria-current]")) {
-  const row = link.parentElement;
-  const offset = link.getBoundingClientRect().left - row.getBoundingClientRect().left;
-  row.scrollLeft += offset - (row.clientWidth - link.offsetWidth) / 2;
+for (const row of document.querySelectorAll("[data-scroll-to-current]")) {
+  const current = row.querySelector("[aria-current], :checked");
+  if (!current) continue;
+  const offset = current.getBoundingClientRect().left - row.getBoundingClientRect().left;
+  row.scrollLeft += offset - (row.clientWidth - current.offsetWidth) / 2;
 }

@@ -70,16 +70,16 @@ TABS = {
     "Activity": (
         AgentPage("metrics", "Metrics", "console.agent.metrics"),
         AgentPage("streams", "Open streams", "console.agent.streams"),
+        AgentPage("callbacks", "Webhook callbacks", "console.agent.callbacks"),
         AgentPage("history", "Audit log", "console.agent.history"),
     ),
-    "Connect": (
-        AgentPage("connect", "Clients", "console.connect.show"),
-        AgentPage("callbacks", "Webhook callbacks", "console.agent.callbacks"),
-        AgentPage("a2a", "A2A", "console.agent.a2a"),
-    ),
+    "Connect": (AgentPage("connect", "Connect", "console.connect.show"),),
     "Scopes": (AgentPage("grants", "Scopes", "console.scopes.show"),),
     "Credentials": (AgentPage("credentials", "Credentials", "console.credentials.index"),),
-    "Settings": (AgentPage("settings", "Settings", "console.agent_settings.show"),),
+    "Settings": (
+        AgentPage("settings", "General", "console.agent_settings.show"),
+        AgentPage("a2a", "A2A", "console.agent.a2a"),
+    ),
 }
 """A tab opens its first page. Every member of the tenant may view all of them."""
 _TAB_OF_PAGE = {page.name: title for title, pages in TABS.items() for page in pages}

@@ -201,6 +201,14 @@ def test_page_below_a_settings_tab_shows_where_it_belongs(world: World) -> None:
     assert not browser.page.all("nav", **{"aria-label": "Settings"})
 
 
+def test_connect_tab_has_one_row_of_choices(world: World, alice: Caller) -> None:
+    browser, path = signed_in(world), f"/inboxes/{alice.id}"
+    browser.get(f"{path}/connect")
+    main = browser.page.one("main")
+    assert [nav.attributes.get("id") for nav in main.all("nav")] == ["tabs"]
+    assert {f"{path}/callbacks", f"{path}/a2a"} <= {a.attributes["href"] for a in main.all("a")}
+
+
 def test_six_tabs_lead_to_all_pages_of_an_agent(world: World, alice: Caller) -> None:
     browser, path = signed_in(world), f"/inboxes/{alice.id}"
 
