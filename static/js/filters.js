@@ -1,10 +1,11 @@
-/* Filter bars: apply a suggestion at once, keep URLs short, and open and close the chips' menus. */
+/* Filter bars: apply a suggestion at once, keep URLs short, and open the chips' menus.
+   A click or focus elsewhere closes any menu that has a popover. */
 "use strict";
 (() => {
   const inBar = (event, selector) => event.target.closest?.("[data-filters]") && event.target.matches(selector);
-  const closeChips = (except) =>
-    document.querySelectorAll(".filter details[open]").forEach((chip) => {
-      if (!chip.contains(except)) chip.open = false;
+  const closeMenus = (except) =>
+    document.querySelectorAll("details[open]:has(> .popover)").forEach((menu) => {
+      if (!menu.contains(except)) menu.open = false;
     });
 
   document.addEventListener("input", (event) => {
@@ -41,6 +42,6 @@
     },
     true,
   );
-  document.addEventListener("click", (event) => closeChips(event.target));
-  document.addEventListener("focusin", (event) => closeChips(event.target));
+  document.addEventListener("click", (event) => closeMenus(event.target));
+  document.addEventListener("focusin", (event) => closeMenus(event.target));
 })();

@@ -8,10 +8,12 @@
   const enabled = () => localStorage.getItem(STORAGE_KEY) !== "off";
   toggle.checked = enabled();
   toggle.addEventListener("change", () => localStorage.setItem(STORAGE_KEY, toggle.checked ? "on" : "off"));
-  for (const button of document.querySelectorAll("[data-opens=keys]")) {
-    button.hidden = false;
-    button.addEventListener("click", () => dialog.showModal());
-  }
+  const opener = document.querySelector("[data-opens=keys]");
+  opener.hidden = false;
+  opener.addEventListener("click", () => {
+    document.getElementById("account-menu").focus(); // The menu closes, so the dialog returns the focus here.
+    dialog.showModal();
+  });
   const click = (selector) => document.querySelector(selector)?.click();
   const firstPage = () =>
     [...document.querySelectorAll("main .pager a, main footer a")]

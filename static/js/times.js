@@ -2,7 +2,7 @@
 "use strict";
 (() => {
   const STORAGE_KEY = "restante-times";
-  const switches = document.querySelectorAll(".times");
+  const zoneSwitch = document.querySelector(".times");
   const useLocalTime = () => localStorage.getItem(STORAGE_KEY) === "local";
   const pad = (number) => String(number).padStart(2, "0");
   const formatOffset = (instant) => {
@@ -71,13 +71,11 @@
     isLocal: useLocalTime,
     format: (instant, format) => formatTime(instant, format, !useLocalTime()),
   };
-  for (const element of switches) {
-    element.addEventListener("click", (event) => {
-      const button = event.target.closest("button");
-      if (button) setZone(button.value);
-    });
-    element.hidden = false;
-  }
+  zoneSwitch.addEventListener("click", (event) => {
+    const button = event.target.closest("button");
+    if (button) setZone(button.value);
+  });
+  zoneSwitch.hidden = false;
   document.addEventListener("restante:render-times", render);
   document.addEventListener("restante:toggle-time-zone", () => setZone(useLocalTime() ? "utc" : "local"));
   if (useLocalTime()) render();

@@ -98,6 +98,8 @@ def test_keyboard_touch_theme_and_time_zone(browser: Browser, server: SeededServ
 
         for selector in ("#clock [value=local]", ".themes [value=dark]", ".legend [name=pending]"):
             before = read_pixels(chart)
+            if page.locator(selector).first.is_hidden():
+                page.locator("#account-menu").click()
             page.locator(selector).first.click()
             page.wait_for_function(
                 "before => document.querySelector('canvas').toDataURL() !== before", arg=before

@@ -14,7 +14,7 @@ from playwright.sync_api import Browser
 from restante.models.members import Role
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.end_to_end.browser.accessibility import find_problems, overflow_pixels
-from tests.end_to_end.browser.navigation import open_tab
+from tests.end_to_end.browser.navigation import open_tab, press
 from tests.end_to_end.browser.pages import pages_of
 from tests.end_to_end.browser.seeded_conversation import CORRELATION_ID
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
@@ -108,10 +108,12 @@ def test_sidebar_collapses_and_content_width_is_capped(
         )
         assert found == [rail, sheet], width
         assert overflow_pixels(page) == 0
-        for place in ("Overview", "Audit log"):
+        for place in ("Overview", "Settings"):
             assert page.get_by_role("link", name=place, exact=True).is_visible()
-        for action in ("Sign out", "Dark theme"):
-            assert page.get_by_role("button", name=action).is_visible()
+        page.locator("#account-menu").click()
+        for action in ("Sign out", "Dark"):
+            page.get_by_role("button", name=action).click(trial=True)
+        page.keyboard.press("Escape")
     page.set_viewport_size({"width": 360, "height": 900})
     find = page.locator("#find")  # an icon, until it is used
     small = find.bounding_box()
@@ -152,11 +154,12 @@ def test_form_state_survives_theme_change_and_history_navigation(
     page = open_tab(context)
     page.goto("/quarantine/redrive?all=yes")
     page.get_by_label("Reason").fill("half a reason")
-    page.get_by_title("Dark theme").click()
+    page.locator("#account-menu").click()
+    press(page, "Dark")
     page.locator("html[data-theme=dark]").wait_for()
     assert page.get_by_label("Reason").input_value() == "half a reason"
     assert page.url.endswith("/quarantine/redrive?all=yes")
-    page.get_by_title("System theme").click()
+    press(page, "System")
     page.locator("html:not([data-theme])").wait_for()
     page.get_by_role("button", name="Refresh counts").click()
     page.wait_for_url("**/redrive?*draft=*")
