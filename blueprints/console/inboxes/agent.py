@@ -77,7 +77,7 @@ TABS = {
     "Scopes": (AgentPage("grants", "Scopes", "console.scopes.show"),),
     "Credentials": (AgentPage("credentials", "Credentials", "console.credentials.index"),),
     "Settings": (
-        AgentPage("settings", "General", "console.agent_settings.show"),
+        AgentPage("settings", "Profile and limits", "console.agent_settings.show"),
         AgentPage("a2a", "A2A", "console.agent.a2a"),
     ),
 }
