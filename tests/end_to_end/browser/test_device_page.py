@@ -75,7 +75,7 @@ def test_back_after_sign_out_shows_no_private_data(served: LiveServer, page: Pag
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Overview")
     assert_fits_screen(page)
-    page.locator("summary", has_text="menu").click()  # the rail, on a small screen
+    page.locator(".menu > summary").click()  # the rail, on a small screen
     expect(page.get_by_text("o@example.com")).to_be_visible()
     assert_fits_screen(page)
     page.locator("#account-menu").click()
