@@ -19,6 +19,8 @@ from restante.context import context
 from restante.models.types import Instant
 from restante.storage.statements import CompiledStatement
 
+LONG_AGO = datetime(1970, 1, 1)
+"""Stands for the time of something that has never happened, in comparisons."""
 CLOCK_TOLERANCE = timedelta(minutes=5)
 """If the clock steps back by less than this, work waits for it and stored times are not corrected."""
 

@@ -18,6 +18,7 @@ from restante.models.types import AnySelect
 from restante.notifications.presence import SLEEP_GAP
 from restante.reporting.inboxes.findings import iter_batches
 from restante.reporting.stats.slots import MINUTE, slot_start
+from restante.storage.clock import LONG_AGO
 
 MAX_ABSENCE = timedelta(days=3)
 """After this long, a problem needs a person even if its agent is asleep. A weekend is shorter."""
@@ -108,7 +109,7 @@ def load_handled_times(session: Session, agent_ids: Collection[bytes]) -> dict[b
     return times
 
 
-_NEVER = AwakePeriod(datetime.min, datetime.min)
+_NEVER = AwakePeriod(LONG_AGO, LONG_AGO)
 _IDS: BindParameter[bytes] = bindparam("ids", expanding=True)
 _REQUESTS: AnySelect = select(Presence.recipient_id, Presence.woke_at, Presence.requested_at).where(
     Presence.recipient_id.in_(_IDS), Presence.woke_at.is_not(None)

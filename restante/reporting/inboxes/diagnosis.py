@@ -48,7 +48,7 @@ from restante.reporting.inboxes.urgency import load_near_expiries
 from restante.reporting.inboxes.wait_details import list_claim_scopes
 from restante.reporting.inboxes.waits import Wait, list_waits
 from restante.reporting.stats.depths import measure_depths
-from restante.storage.clock import database_now
+from restante.storage.clock import LONG_AGO, database_now
 from restante.storage.repeated_select import RepeatedSelect
 
 THROUGHPUT_PERIOD = timedelta(minutes=15)
@@ -199,7 +199,7 @@ class Diagnosis:
         inbox, now = self.inbox, self.now
         if inbox.refusal:
             return Reason.REFUSED
-        absence = now - (inbox.last_seen_at or datetime.min)
+        absence = now - (inbox.last_seen_at or LONG_AGO)
         is_seen = absence < (SLEEP_GAP if self._waited >= LONG_WAIT else ONLINE_WINDOW)
         if not (is_seen or inbox.streams or inbox.has_callback or inbox.counts[Status.CLAIMED]):
             return Reason.OFFLINE

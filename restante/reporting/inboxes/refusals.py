@@ -13,6 +13,7 @@ from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback, CallbackMode
 from restante.models.inbox import AgentRefusal, Presence, RefusalCause
 from restante.notifications.presence import CREDENTIAL_CAUSES, REFUSAL_MINUTES, read_refused_minutes
+from restante.storage.clock import LONG_AGO
 
 IDLE_REFUSAL_LIFETIME = timedelta(days=1)
 """How long a refusal is shown while no event waits. A client that was retired never ends one."""
@@ -51,7 +52,7 @@ class RefusedClient:
     def locked_out_since(self) -> datetime:
         """The client's last success, or a time long ago if it has had none."""
         seen_at = self.client.last_seen_at if self.refusal.cause in CREDENTIAL_CAUSES else None
-        return max(filter(None, (self.ended_at, seen_at)), default=datetime.min)
+        return max(filter(None, (self.ended_at, seen_at)), default=LONG_AGO)
 
 
 def list_refused(session: Session, tenant_id: bytes, kind: PrincipalKind) -> list[RefusedClient]:

@@ -13,7 +13,7 @@ The rules look only at what happens to the events. The same table is in docs/how
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import timedelta
 from operator import attrgetter
 
 from sqlalchemy import func, select
@@ -28,6 +28,7 @@ from restante.reporting.inboxes.backlogs import LONG_WAIT, SHORT_WAIT, Backlogs
 from restante.reporting.inboxes.findings import Finding, InboxSet
 from restante.reporting.inboxes.reasons import Reason
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
+from restante.storage.clock import LONG_AGO
 
 MIN_RETRIES = 5
 FAILING_PERIOD = timedelta(minutes=5)
@@ -65,7 +66,7 @@ def check_failing(inboxes: InboxSet, backlogs: Backlogs) -> list[Finding]:
     failing.update(
         id_
         for id_, at in repeated_at.items()
-        if handled_at.get(id_, datetime.min) < min(at, now - HISTORY_LAG)
+        if handled_at.get(id_, LONG_AGO) < min(at, now - HISTORY_LAG)
     )
     ordered = sorted(failing, key=lambda id_: (-retries[id_], id_))
     return [Finding(Reason.FAILING, id_, events=retries[id_]) for id_ in ordered]

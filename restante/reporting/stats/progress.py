@@ -21,7 +21,7 @@ from restante.instrumentation import EngineMetric
 from restante.models.stats import InboxProgress
 from restante.models.types import not_null
 from restante.reporting.stats.slots import upsert
-from restante.storage.clock import database_now
+from restante.storage.clock import LONG_AGO, database_now
 
 MAX_GAP = timedelta(days=1)
 """A missed event starts a new wait if no other was missed for this long before it arrived."""
@@ -47,9 +47,9 @@ class Progress(NamedTuple):
         handled_at = _latest(self.handled_at, other.handled_at)
         expired_at = _latest(self.expired_at, other.expired_at)
         waits = sorted(
-            (each.missed_at, max(not_null(each.missed_since), handled_at or datetime.min))
+            (each.missed_at, max(not_null(each.missed_since), handled_at or LONG_AGO))
             for each in (self, other)
-            if each.missed_at and each.missed_at > (handled_at or datetime.min)
+            if each.missed_at and each.missed_at > (handled_at or LONG_AGO)
         )
         if not waits:
             return Progress(handled_at, None, None, expired_at)

@@ -24,7 +24,7 @@ from restante.reporting.inboxes.diagnosis import diagnose_inboxes
 from restante.reporting.inboxes.findings import SYMPTOMS
 from restante.reporting.inboxes.overviews import read_inboxes
 from restante.reporting.stats.counters import CounterBuffer
-from restante.storage.clock import database_now
+from restante.storage.clock import LONG_AGO, database_now
 from tests.restante.reporting.operators import list_findings, measure_state, operator_of
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, Event, make_tenant, pass_time
@@ -193,7 +193,7 @@ class Agent:
 
     def measure_wait(self) -> timedelta:
         """Return how long the pending work has waited, with the events that were missed before it."""
-        now, completed_at = self.now, max(self.completions, default=datetime.min)
+        now, completed_at = self.now, max(self.completions, default=LONG_AGO)
         starts = [
             each.waits_from for each in self.list_diaries("pending") if each.waits_from <= now
         ]
@@ -226,7 +226,7 @@ class Agent:
         failed = [diary for diary in failed if diary.seen["not_before"] or not surely]
         since = now - (6 if surely else 5) * MINUTE
         has_many = len(failed) >= 5 and sum(at > since for at in self.completions) < len(failed)
-        completed_at = max(self.completions, default=datetime.min)
+        completed_at = max(self.completions, default=LONG_AGO)
         has_repeated = any(
             diary.seen["attempts"] > 1 and completed_at < min(not_null(diary.claimed_at), now - LAG)
             for diary in failed
