@@ -1069,5 +1069,5 @@ export interface TurnResponse {
   publish: PublishedEvent[];
 }
 
-/** The values of `waiting_for`. docs/reference/event-statuses.md describes each. */
+/** Why a scheduled or pending event waits. */
 export type WaitReason = "schedule" | "answer" | "retry" | "ordering_key" | "person" | "access" | "paused" | "throttled" | "in_flight" | "outage" | "callback" | "agent";

@@ -37,6 +37,7 @@ def test_created_agent_can_publish_and_claim(world: World, admin: Caller) -> Non
         "capabilities": ["build", "test"],
         "max_in_flight": None,
         "max_claims_per_hour": None,
+        "max_wait_seconds": None,
         "a2a": False,
         "answered_by": [],
         "max_pending": None,

@@ -35,6 +35,18 @@ def is_in_task() -> bool:
     return False
 
 
+def call_in_task(function: Callable[[], None]) -> None:
+    """Call a function from a callback of the event loop, where AnyIO may not find asyncio's loop."""
+
+    async def call() -> None:
+        function()
+
+    if is_in_task():
+        function()
+    else:
+        asyncio.get_running_loop().create_task(call())  # noqa: RUF006 - It ends in its first step.
+
+
 async def wait_until_done(
     future: Future[None], *, is_async: bool, timeout_seconds: float | None = None
 ) -> None:

@@ -29,7 +29,7 @@ from restante_agent._internal.checks import (
     hide_private_parameters,
 )
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
-from restante_agent._internal.event_loops import get_call_soon
+from restante_agent._internal.event_loops import call_in_task, get_call_soon
 from restante_agent._internal.process_state import identify_process
 from restante_agent._internal.state_directory import (
     consumer_name,
@@ -380,24 +380,21 @@ class TaskRuntime:
     def __init__(self, group: TaskGroup) -> None:
         self._group, self._thread = group, get_ident()
         self._loops: set[anyio.CancelScope] = set()
-        self._are_loops_cancelled = False
         self._call_soon = get_call_soon()
 
     def start(self, job: Job) -> None:
-        # A callback of the event loop can call this, and only a task can create a cancel scope.
+        # The loops outlive a cancellation of the run, because its shutdown still settles events.
+        scope = anyio.CancelScope(shield=True)
+        self._loops.add(scope)
+
         async def run() -> None:
-            # The loops outlive a cancellation of the run, because its shutdown still settles events.
-            with anyio.CancelScope(shield=True) as scope:
-                self._loops.add(scope)
-                if self._are_loops_cancelled:
-                    scope.cancel()
+            with scope:
                 await job()
             self._loops.remove(scope)
 
         self._group.start_soon(run)
 
     def cancel_loops(self) -> None:
-        self._are_loops_cancelled = True
         for scope in self._loops:
             scope.cancel()
 
@@ -409,7 +406,7 @@ class TaskRuntime:
             function()
             return
         with suppress(RuntimeError):  # The event loop has ended.
-            self._call_soon(function)
+            self._call_soon(lambda: call_in_task(function))
 
     async def run_io(self, function: Callable[[], None]) -> None:
         await anyio.to_thread.run_sync(function)
