@@ -25,6 +25,7 @@ from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.system import MachineLoad
 from bench.peers import PEERS
 from bench.scenarios import (
+    alternatives,
     callback_timeouts,
     callbacks,
     connected,
@@ -56,7 +57,8 @@ class Scenario(NamedTuple):
 
 
 SCENARIOS = {
-    "worker": Scenario(worker.run, list(NAMES), list(PEERS)),
+    "worker": Scenario(worker.run, list(NAMES), ["nats", "rabbitmq", "pgqueuer"]),
+    "alternatives": Scenario(alternatives.run, ["sqlite"], ["restate", "temporal"]),
     "outbox_and_callback": Scenario(outbox_and_callback.run, ["sqlite", "mariadb"]),
     "utilization": Scenario(utilization.run, ["sqlite", "mariadb"], ["nats", "rabbitmq"]),
     "replicas": Scenario(replicas.run, ["sqlite", "mariadb"]),
@@ -143,7 +145,7 @@ def _make_parser() -> argparse.ArgumentParser:
     add(
         "--rounds",
         type=int,
-        help="rounds for worker, outbox_and_callback and latencies (default: 5)",
+        help="rounds for rates, steps and latencies (default: 5)",
     )
     add(
         "--seconds",

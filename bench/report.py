@@ -10,6 +10,7 @@ import argparse
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from html import escape
+from itertools import chain
 from pathlib import Path
 
 from bench.harness.databases import NAMES
@@ -23,7 +24,9 @@ PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
 CHART = ROOT / "docs/images/performance.svg"
 CALLBACK_SCENARIOS = ("callback_wake", "callback_idle", "callback_hanging", "callback_timeouts")
 SCENARIOS = (
+    "alternatives",
     "worker",
+    "steps",
     "outbox_and_callback",
     "utilization",
     *CALLBACK_SCENARIOS,
@@ -36,7 +39,6 @@ SCENARIOS = (
 )
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
-BROKERS = ("NATS JetStream", "RabbitMQ")
 CPU_PARTS = ("client", "web", "database")
 CHART_WIDTH, BARS_LEFT, BARS_WIDTH, ROW_HEIGHT = 720, 196, 420, 28
 
@@ -45,38 +47,34 @@ def build_files(results: Results) -> dict[Path, str]:
     """Return the text that each page and the chart must have.
 
     Raises:
-        ValueError: A scenario is missing, or the scenarios differ in their commit or machine.
+        ValueError: A scenario is missing, or a table would mix results from different machines.
 
     """
     if missing := [name for name in SCENARIOS if name not in results]:
         raise ValueError(f"Results are missing. Add them with --scenarios {','.join(missing)}.")
-    for name, entry in results.items():
-        for condition in ("commit", "machine"):
-            if entry[condition] != results["worker"][condition]:
-                raise ValueError(
-                    f"The results of {name} and worker differ in their {condition}. "
-                    "Delete the result file, and measure all scenarios again."
-                )
-    worker = results["worker"]["results"]
+
+    def format_block(format_results: Callable[..., str], *names: str) -> str:
+        tables = format_results(*(results[name]["results"] for name in names))
+        return _join_blocks(tables, format_origin({name: results[name] for name in names}))
+
     blocks = {
-        "conditions": format_conditions(results),
-        "summary": format_summary(results),
-        "worker": format_worker(worker),
-        "latency": format_latency(worker),
-        "outbox_and_callback": format_outbox_and_callback(
-            results["outbox_and_callback"]["results"]
+        "summary": format_block(format_summary, "alternatives"),
+        "alternatives": format_block(format_alternatives, "alternatives"),
+        "worker": format_block(format_worker, "worker"),
+        "latency": format_block(format_latency, "worker"),
+        "steps": format_block(format_steps, "steps"),
+        "outbox_and_callback": format_block(format_outbox_and_callback, "outbox_and_callback"),
+        "utilization": format_block(format_utilization, "utilization"),
+        "callbacks": format_block(
+            lambda *each: format_callbacks(list(chain(*each))), *CALLBACK_SCENARIOS
         ),
-        "utilization": format_utilization(results["utilization"]["results"]),
-        "callbacks": format_callbacks(
-            [result for name in CALLBACK_SCENARIOS for result in results[name]["results"]]
-        ),
-        "returning": format_returning(results["returning"]["results"]),
-        "connected": format_connected(results["connected"]["results"]),
-        "noisy_neighbor": format_noisy_neighbor(results["noisy_neighbor"]["results"]),
-        "snapshot": format_snapshot(results["snapshot"]["results"]),
-        "idle": format_idle(results["idle"]["results"]),
-        "month": format_month(results["month"]["results"]),
-        "targets": format_missed_targets(results),
+        "returning": format_block(format_returning, "returning"),
+        "connected": format_block(format_connected, "connected"),
+        "noisy_neighbor": format_block(format_noisy_neighbor, "noisy_neighbor"),
+        "snapshot": format_block(format_snapshot, "snapshot"),
+        "idle": format_block(format_idle, "idle"),
+        "month": format_block(format_month, "month"),
+        "conditions": _join_blocks(*map(format_conditions, _group_by_machine(results))),
     }
 
     def fill(match: re.Match[str]) -> str:
@@ -84,62 +82,105 @@ def build_files(results: Results) -> dict[Path, str]:
         return _join_blocks(start, blocks[name], end)
 
     pages = {page: BLOCK.sub(fill, page.read_text(encoding="utf-8")) for page in PAGES}
-    return pages | {CHART: draw_chart(worker)}
+    return pages | {CHART: draw_chart(results["worker"]["results"])}
+
+
+def format_origin(results: Results) -> str:
+    """Format a sentence that says where, when and at which commits scenarios were measured.
+
+    Raises:
+        ValueError: The scenarios come from different machines.
+
+    """
+    if len(_group_by_machine(results)) > 1:
+        raise ValueError(
+            "One table would mix results from different machines. "
+            f"Measure them on one machine, with --scenarios {','.join(results)}."
+        )
+    runs = list(results.values())
+    machine = "{processors} cores (`{processor}`)".format_map(runs[0]["machine"])
+    dates = sorted({(run["measured_at"][:10], run["commit"]) for run in runs})
+    commits = " and ".join(f"on {date} at commit `{commit}`" for date, commit in dates)
+    return f"Measured with {machine} {commits}."
 
 
 def format_conditions(results: Results) -> str:
-    """Format a list of what was measured, when and on which machine."""
-    run = results["worker"]
-    machine = run["machine"]
-    databases = ", ".join(
+    """Format the software, the load and the targets of the scenarios that one machine ran."""
+    runs = list(results.values())
+    machine = runs[0]["machine"]
+    databases = dict.fromkeys(
         f"{NAMES[kind]} {settings['version'].partition('-')[0]}"
+        for run in runs
         for kind, settings in run["servers"].items()
     )
+    peers = dict.fromkeys(
+        f"{peer}: `{versions}`"
+        for run in runs
+        if "settings" in run["results"]
+        for peer, versions in run["results"]["settings"].items()
+        if versions
+    )
+    rounds = " or ".join(map(str, sorted({run["rounds"] for run in runs})))
+    stolen = max(run["load"]["stolen_percent"] for run in runs)
     notes = [
-        f"Code: commit `{run['commit']}`, measured on {run['measured_at'][:10]}",
-        "Machine: {processors} cores (`{processor}`), {memory_gib} GiB of memory".format(**machine),
-        f"Software: Python {machine['python']}, {databases}",
-        *(
-            f"{peer}: `{versions}`"
-            for peer, versions in run["results"]["settings"].items()
-            if versions
-        ),
-        f"Rounds: {run['rounds']}. Each rate is the median of these interleaved rounds",
+        f"Scenarios: {', '.join(f'`{name}`' for name in results)}",
+        f"Memory: {machine['memory_gib']} GiB",
+        f"Software: Python {machine['python']}, {', '.join(databases)}",
+        *peers,
+        f"Rounds: {rounds}. Each rate is the median of these interleaved rounds",
+        f"CPU time taken by the virtual machine's host (steal time): at most {stolen}%",
     ]
-    stolen = max(entry["load"]["stolen_percent"] for entry in results.values())
-    notes.append(f"CPU time taken by the virtual machine's host (steal time): at most {stolen}%")
-    if shortened := [f"`{name}`" for name, entry in results.items() if entry["short"]]:
+    if shortened := [f"`{name}`" for name, run in results.items() if run["short"]]:
         notes.append(f"Shortened with `--short`: {', '.join(shortened)}")
-    return _format_notes(notes)
+    return _join_blocks(
+        format_origin(results), _format_notes(notes), format_missed_targets(results)
+    )
 
 
-def format_summary(results: Results) -> str:
-    """Format the utilization with slow handlers beside the rate and latency with an empty one."""
-    utilization = results["utilization"]["results"]
-    shares = {row["system"]: row["utilization"] for row in utilization["rows"]}
-    workers = {row["system"]: row for row in results["worker"]["results"]["rows"]}
-    wakes = {row["kind"]: row["callback_wake_ms"] for row in results["callback_wake"]["results"]}
+def format_summary(alternatives: Result) -> str:
+    """Format the rates and the latency of Restante, Restate and Temporal."""
+    return _format_systems(
+        alternatives,
+        {
+            "System": "{system}",
+            "Published per second": "{publish[rate]:,}",
+            "Handled per second": "{backlog[rate]:,}",
+            "Publish to handler": "{wake_ms:.1f} ms",
+        },
+    )
 
-    def format_row(title: str, rate: float, latency_ms: float) -> list[str]:
-        return [title, *map(_format_share, shares[title]), f"{rate:,.0f}", format_ms(latency_ms)]
 
-    def format_worker_row(system: str, variant: str) -> list[str]:
-        worker = workers[system]
-        return format_row(f"{system}, {variant}", worker["rate"], worker["idle_ms"])
+def format_alternatives(results: Result) -> str:
+    """Format the rates, the latency and the server's CPU time, with a column per system."""
 
-    rows = []
-    for result in results["outbox_and_callback"]["results"]:
-        kind, rate = result["kind"], result["callback"]["rate"]
-        rows.append(format_worker_row(TITLES[kind], "Python worker"))
-        rows.append(format_row(f"{TITLES[kind]}, callback", rate, wakes[kind]))
-    rows += [format_worker_row(broker, "with prefetch") for broker in BROKERS]
-    header = [
-        "System",
-        *(f"Utilization, {_format_shape(shape)}" for shape in utilization["shapes"]),
-        "Events per second, empty handler",
-        "Publish to handler",
-    ]
-    return _format_table(header, rows)
+    def format_cpu(phase: Result) -> str:
+        return f"{sum(phase['cpu_us'].values()) / 1000:.2f} ms"
+
+    cells: dict[str, Callable[[Result], str]] = {
+        "Published per second": lambda row: _format_rate(row["publish"]),
+        "Handled per second": lambda row: _format_rate(row["backlog"]),
+        "Publish to handler": lambda row: format_ms(row["wake_ms"]),
+        "Server CPU to accept an event": lambda row: format_cpu(row["publish"]),
+        "Server CPU to deliver and complete it": lambda row: format_cpu(row["backlog"]),
+    }
+    table = _format_table(
+        ["Measurement", *(row["system"] for row in results["rows"])],
+        [[label, *map(format_cell, results["rows"])] for label, format_cell in cells.items()],
+    )
+    return _join_blocks(table, _format_notes(results["notes"]))
+
+
+def format_steps(results: Sequence[Result]) -> str:
+    """Format the CPU time of saving a step, with a column per database."""
+    labels = {
+        "progress_ms": "Renew a lease and report progress",
+        "first_step_ms": "Save an event's first step",
+        "last_step_ms": "Save its hundredth step",
+    }
+    return _format_table(
+        ["CPU time", *(NAMES[result["kind"]] for result in results)],
+        [[label, *(f"{each[key]:.2f} ms" for each in results)] for key, label in labels.items()],
+    )
 
 
 def format_worker(results: Result) -> str:
@@ -325,7 +366,7 @@ def list_month_kinds(results: Result) -> list[str]:
 
 
 def format_missed_targets(results: Results) -> str:
-    """Count the targets that the run met, and list the others."""
+    """Count the targets that the scenarios met, and list the others."""
     targets = [target for entry in results.values() for target in entry["targets"]]
     rows = [
         [
@@ -336,7 +377,7 @@ def format_missed_targets(results: Results) -> str:
         for target in targets
         if not target["met"]
     ]
-    count = f"This run met {len(targets) - len(rows)} of its {len(targets)} targets."
+    count = f"These scenarios met {len(targets) - len(rows)} of their {len(targets)} targets."
     table = _format_table(["Missed target", "Measured", "Goal"], rows) if rows else ""
     return _join_blocks(count, table)
 
@@ -391,6 +432,13 @@ def draw_chart(worker: Result) -> str:
 def format_ms(milliseconds: float | None) -> str:
     """Format a latency. None stands for a percentile that had too few samples."""
     return "-" if milliseconds is None else f"{milliseconds:,.1f} ms"
+
+
+def _group_by_machine(results: Results) -> list[Results]:
+    groups: dict[object, Results] = {}
+    for name, run in results.items():
+        groups.setdefault(frozenset(run["machine"].items()), {})[name] = run
+    return list(groups.values())
 
 
 def _list_rows_with_latency(worker: Result) -> list[Result]:

@@ -24,6 +24,7 @@ TOOL_LOCKS = (
     "tests/support/programs/*/package-lock.json",
     "scripts/javascript/package-lock.json",
     "bench/*/requirements.txt",
+    "bench/peers/*/package-lock.json",
 )
 
 

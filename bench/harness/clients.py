@@ -69,14 +69,14 @@ class HTTPConnection:
     def fetch(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]
     ) -> bytes:
-        """Send a request and return the body. Raises RuntimeError unless the status is 200, 201 or 204."""
+        """Send a request and return the body. Raises RuntimeError unless the status is 2xx."""
         if time.monotonic() - self._last_used > MAX_IDLE_SECONDS:
             self._connection.close()
         self._connection.request(method, path, body, headers)
         response = self._connection.getresponse()
         content = response.read()
         self._last_used = time.monotonic()
-        if response.status not in (200, 201, 204):
+        if not 200 <= response.status < 300:
             raise RuntimeError(f"{method} {path} returned {response.status}: {content[:300]!r}")
         return content
 

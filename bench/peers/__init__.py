@@ -26,6 +26,8 @@ PEERS = {
     "nats": "bench.peers.jetstream:JetStream",
     "rabbitmq": "bench.peers.rabbitmq:RabbitMQ",
     "pgqueuer": "bench.peers.postgres:PGQueuer",
+    "restate": "bench.peers.restate:Restate",
+    "temporal": "bench.peers.temporal:Temporal",
 }
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 

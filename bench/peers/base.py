@@ -91,6 +91,10 @@ class Peer:
         """Create an empty queue for one worker."""
         raise NotImplementedError
 
+    def prepare_late_worker(self, _seconds: float) -> WorkerQueue:
+        """Create an empty queue whose worker starts within the given number of seconds."""
+        return self.prepare_worker()
+
     def prepare_remote_worker(
         self, workload: Workload, folder: Path
     ) -> AbstractContextManager[WorkerQueue]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.report import RELEASE_RESULTS, build_files, format_callbacks
+from bench.report import BLOCK, PAGES, RELEASE_RESULTS, build_files, format_callbacks
 from bench.results import Results, load
 
 pytestmark = pytest.mark.quick
@@ -15,21 +15,37 @@ def results() -> Results:
     return load(RELEASE_RESULTS)
 
 
+def list_files_with(text: str, results: Results) -> list[str]:
+    return [path.name for path, content in build_files(results).items() if text in content]
+
+
 def test_pages_and_chart_match_the_result_file(results: Results) -> None:
     for path, text in build_files(results).items():
         assert path.read_text(encoding="utf-8") == text, "Run `python -m bench.report`."
 
 
-def test_new_rate_reaches_every_page_and_the_chart(results: Results) -> None:
+def test_new_worker_rate_reaches_its_page_and_the_chart(results: Results) -> None:
     results["worker"]["results"]["rows"][0]["rate"] = 987_654
-    changed = [path.name for path, text in build_files(results).items() if "987,654" in text]
-    assert changed == ["README.md", "performance.md", "performance.svg"]
+    assert list_files_with("987,654", results) == ["performance.md", "performance.svg"]
 
 
-@pytest.mark.parametrize("condition", ["commit", "machine"])
-def test_results_of_different_runs_are_rejected(results: Results, condition: str) -> None:
-    results["idle"][condition] = "another"
-    with pytest.raises(ValueError, match=f"idle and worker differ in their {condition}"):
+def test_new_rate_of_an_alternative_reaches_both_pages(results: Results) -> None:
+    results["alternatives"]["results"]["rows"][-1]["backlog"]["rate"] = 987_654
+    assert list_files_with("987,654", results) == ["README.md", "performance.md"]
+
+
+def test_each_table_names_its_own_machine_and_commit(results: Results) -> None:
+    results["idle"]["machine"]["processor"] = "Another processor"
+    results["idle"]["commit"] = "0123abcd"
+    page = build_files(results)[PAGES[1]]
+    blocks = {match[2]: match[0] for match in BLOCK.finditer(page)}
+    for text in ("Another processor", "0123abcd"):
+        assert [name for name, block in blocks.items() if text in block] == ["idle", "conditions"]
+
+
+def test_table_that_mixes_machines_is_rejected(results: Results) -> None:
+    results["callback_idle"]["machine"]["processor"] = "Another processor"
+    with pytest.raises(ValueError, match="--scenarios callback_wake,callback_idle,"):
         build_files(results)
 
 

@@ -29,11 +29,16 @@ PACKAGES = {
 
 
 def install(tool: str) -> Path:
-    """Install a key of `PACKAGES` unless it is cached, and return its `bin` folder.
+    """Install a key of `PACKAGES` with `install_packages`."""
+    return install_packages(tool, PACKAGES[tool])
+
+
+def install_packages(tool: str, packages: str) -> Path:
+    """Install a tool's packages unless they are cached, and return their `bin` folder.
 
     Raises Unavailable if micromamba is missing or the installation fails.
     """
-    packages, root = PACKAGES[tool], cache() / "conda"
+    root = cache() / "conda"
     prefix = root / f"{tool}-{hashlib.sha256(packages.encode()).hexdigest()[:8]}"
     complete = prefix / "complete"
     if complete.exists():
