@@ -113,20 +113,13 @@ def format_conditions(results: Results) -> str:
         for run in runs
         for kind, settings in run["servers"].items()
     )
-    peers = dict.fromkeys(
-        f"{peer}: `{versions}`"
-        for run in runs
-        if "settings" in run["results"]
-        for peer, versions in run["results"]["settings"].items()
-        if versions
-    )
     rounds = " or ".join(map(str, sorted({run["rounds"] for run in runs})))
     stolen = max(run["load"]["stolen_percent"] for run in runs)
     notes = [
         f"Scenarios: {', '.join(f'`{name}`' for name in results)}",
         f"Memory: {machine['memory_gib']} GiB",
         f"Software: Python {machine['python']}, {', '.join(databases)}",
-        *peers,
+        *_list_peer_versions(runs),
         f"Rounds: {rounds}. Each rate is the median of these interleaved rounds",
         f"CPU time taken by the virtual machine's host (steal time): at most {stolen}%",
     ]
@@ -439,6 +432,17 @@ def _group_by_machine(results: Results) -> list[Results]:
     for name, run in results.items():
         groups.setdefault(frozenset(run["machine"].items()), {})[name] = run
     return list(groups.values())
+
+
+def _list_peer_versions(runs: Sequence[Result]) -> list[str]:
+    """Return a line for each version of a peer's server, although scenarios give it several titles."""
+    lines: dict[str, str] = {}
+    for run in runs:
+        if "settings" in run["results"]:
+            for peer, versions in run["results"]["settings"].items():
+                if server := versions.partition(",")[0]:
+                    lines.setdefault(server, f"{peer}: `{versions}`")
+    return list(lines.values())
 
 
 def _list_rows_with_latency(worker: Result) -> list[Result]:
