@@ -128,7 +128,7 @@ def test_row_for_ordering_keys_has_a_rate_but_no_latency(rows: list[Result]) -> 
 def test_worker_on_mariadb_must_match_pgqueuer(rows: list[Result]) -> None:
     targets = [target.to_dict() for target in check(rows)]
     page = format_missed_targets({"worker": {"targets": targets}})
-    assert "met 0 of its 1 targets" in page
+    assert "met 0 of their 1 targets" in page
     assert "| mariadb: one default worker vs PGQueuer | 0.900 | at least 1 |" in page
 
 
