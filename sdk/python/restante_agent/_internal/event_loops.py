@@ -44,7 +44,7 @@ def call_in_task(function: Callable[[], None]) -> None:
     if is_in_task():
         function()
     else:
-        asyncio.get_running_loop().create_task(call())  # noqa: RUF006 - It ends in its first step.
+        asyncio.get_running_loop().create_task(call())
 
 
 async def wait_until_done(
