@@ -210,7 +210,7 @@ class _SampleCollector(Collector):
         symptoms = GaugeMetricFamily(
             "inboxes_with_symptom",
             "Inboxes whose events are failing, are overdue, or were dropped in the last day, and "
-            "services whose publishes are refused. Urgent ones need a person, and the others may only "
+            "senders whose publishes are refused. Urgent ones need a person, and the others may only "
             "have a sleeping agent.",
             labels=["symptom", "urgent"],
         )

@@ -38,10 +38,10 @@ blueprint = Blueprint("overview", __name__)
 
 MAX_WAITING, MAX_WAITING_IN_FULL = 8, 100
 """The inboxes under "Waiting work", normally and when all are shown."""
-MAX_NAMES, MAX_NAMES_IN_FULL = 3, 50
+MAX_NAMES, MAX_NAMES_IN_FULL = 5, 50
 """The agents that a row names, normally and when all alerts are shown."""
-MAX_ALERTS = 6
-"""With more rows, "Waiting work" would not start on the first screen of a laptop."""
+MAX_ALERTS = 8
+"""More rows would not fit on the first screen of a laptop."""
 
 
 @blueprint.get("/overview")
@@ -97,7 +97,8 @@ def dismiss_expired_events(session: Session) -> ResponseReturnValue:
     """Dismiss the alert about expired events."""
     admin = current_user.admin
     depths = measure_tenant(session, admin.tenant_id)
-    dismiss_dropped(TenantState(session, admin, database_now(session), depths, unroutable=0))
+    tenant = TenantState(session, admin, database_now(session), depths, unroutable=0)
+    dismiss_dropped(tenant, request.form.get("ids", "").split())
     flash("Dismissed the alert. It returns if events expire for an hour while none completes.")
     return redirect(url_for(".index"), 303)
 
@@ -106,7 +107,7 @@ def dismiss_expired_events(session: Session) -> ResponseReturnValue:
 @permission_required(Permission.EVENTS_DISCARD)
 def dismiss_refused_deliveries(session: Session) -> ResponseReturnValue:
     """Dismiss the alert about the deliveries that sources have refused."""
-    dismiss_refusals(session, current_user.admin)
+    dismiss_refusals(session, current_user.admin, request.form.get("ids", "").split())
     flash("Dismissed the alert. It returns if a source refuses every delivery for an hour.")
     return redirect(url_for(".index"), 303)
 

@@ -48,7 +48,6 @@ from restante.inbox.reading.receipts import list_receipts as load_receipts
 from restante.inbox.state.awaited_events import NoOutcome
 from restante.inbox.state.cancel import cancel
 from restante.lifecycle import CANCEL_REQUESTED
-from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.reporting.inboxes.waits import WAITING_FOR, get_receipt_with_reason
 from restante.storage.clock import database_now
@@ -85,10 +84,9 @@ OUTBOX_PROBE_SUFFIX = b',"outbox_probe":true}'
 
 
 def _record_refusal(call: ApiRequest, error: errors.RestanteError) -> None:
-    """Remember a service's refused publish for the console and its alerts. This runs no statement."""
+    """Remember a refused publish for the console and its alerts. This runs no statement."""
     if (
-        call.principal.kind is not PrincipalKind.SERVICE
-        or isinstance(error, errors.Unauthenticated | errors.IdempotencyInFlight)
+        isinstance(error, errors.Unauthenticated | errors.IdempotencyInFlight)
         or get_problem_type(type(error)).status >= 500
         or call.raw_body.endswith(OUTBOX_PROBE_SUFFIX)
     ):

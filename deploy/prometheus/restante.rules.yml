@@ -109,8 +109,8 @@ groups:
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: "The server refuses a service's events."
-          description: "Services whose publishes keep being refused: {{ $value }}. The console's overview names them and their errors."
+          summary: "The server refuses a sender's events."
+          description: "Senders whose publishes keep being refused: {{ $value }}. The console's overview names them and their errors."
           runbook: docs/how-to/respond-to-alerts.md#restantepublishesrefused
       - alert: RestanteInboxNearlyFull
         expr: max by (agent, agent_name) (inbox_depth_per_agent{job="restante",agent!="rest"}) > 80000

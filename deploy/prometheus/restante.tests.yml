@@ -171,8 +171,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: "The server refuses a service's events."
-              description: "Services whose publishes keep being refused: 1. The console's overview names them and their errors."
+              summary: "The server refuses a sender's events."
+              description: "Senders whose publishes keep being refused: 1. The console's overview names them and their errors."
               runbook: docs/how-to/respond-to-alerts.md#restantepublishesrefused
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull

@@ -455,7 +455,7 @@ class Presence(Model):
     polled_at: Mapped[datetime | None]
     """Its last successful request to claim or settle. Unlike the others, this time is exact."""
     refused_at: Mapped[datetime | None]
-    """A service's last refused publish, with its idempotency key and its error."""
+    """Its last refused publish, with its idempotency key and its error."""
     refused_key: Mapped[str | None] = mapped_column(String(500))
     refused_error: Mapped[str | None] = mapped_column(String(500))
     refused_minutes: Mapped[int] = mapped_column(SmallInteger, server_default="0")
@@ -465,7 +465,7 @@ class Presence(Model):
     """
 
     __table_args__ = (
-        # Finds the services whose publishes are being refused.
+        # Finds the senders whose publishes are being refused.
         Index(None, "refused_at"),
     )
 

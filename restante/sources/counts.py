@@ -6,6 +6,7 @@ needs.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -97,15 +98,16 @@ def list_refusing_sources(
     return list(sources.values())[:limit]
 
 
-def dismiss_refusals(session: Session, admin: AdminCaller) -> None:
-    """Hide the alert about the refusals of the tenant's sources. Another cause raises it again."""
+def dismiss_refusals(session: Session, admin: AdminCaller, public_ids: Collection[str]) -> None:
+    """Hide the alert about the refusals of some sources. Another cause raises it again."""
     admin.require(Permission.EVENTS_DISCARD)
-    refusals = sorted(session.execute(_select_refusals(session, admin)))
-    dismiss = update(SourceCount).values(dismissed_at=database_now(session))
-    for source_id, cause in refusals:
-        session.execute(dismiss.filter_by(source_id=source_id, outcome=cause))
-    if refusals:
-        admin.record(session, Action.ALERT_DISMISS, reason="Refused deliveries")
+    dismiss, chosen = update(SourceCount).values(dismissed_at=database_now(session)), set[str]()
+    for source_id, cause in sorted(session.execute(_select_refusals(session, admin))):
+        if (public_id := encode_id(Prefix.SOURCE, source_id)) in public_ids:
+            session.execute(dismiss.filter_by(source_id=source_id, outcome=cause))
+            chosen.add(public_id)
+    for public_id in sorted(chosen):
+        admin.record(session, Action.ALERT_DISMISS, public_id, reason="Refused deliveries")
 
 
 def _select_refusals(session: Session, admin: AdminCaller) -> AnySelect:

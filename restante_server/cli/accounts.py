@@ -271,8 +271,8 @@ def _print_updated_agent(
     data = _serialize_agent(updated) | {"answered_by": answerers}
     data["max_wait_seconds"] = updated.max_wait_seconds
     text = f"Updated agent {updated.name}. A2A is {'on' if updated.a2a else 'off'}."
-    if updated.max_wait_seconds:
-        text += f"\nMaximum wait: {updated.max_wait_seconds} seconds"
+    seconds = updated.max_wait_seconds
+    text += f" The maximum wait is {f'{seconds} seconds' if seconds else 'not set'}."
     if default_project is not None:
         text += f"\nDefault project: {default_project}"
     if answerers:

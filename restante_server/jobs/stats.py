@@ -125,7 +125,7 @@ def _compute_sample(
 
 
 def _count_symptoms(inboxes: InboxSet) -> samples.SampleValues:
-    """Count the inboxes and services that have each symptom. A count of zero is not stored."""
+    """Count the inboxes and senders that have each symptom. A count of zero is not stored."""
     backlogs = load_backlogs(inboxes)
     symptoms = list_symptoms(inboxes, backlogs)
     urgency = Urgency(inboxes, backlogs, symptoms)

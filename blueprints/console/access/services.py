@@ -25,7 +25,11 @@ from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scopes
 from restante.reporting.alerts.outboxes import dismiss_report, list_reports
-from restante.reporting.inboxes.refusals import CurrentRefusal, list_refused_services
+from restante.reporting.inboxes.refusals import (
+    CurrentRefusal,
+    list_refused_senders,
+    list_refused_services,
+)
 from restante.storage.clock import database_now
 from restante_server.extensions import app_state
 
@@ -53,7 +57,7 @@ def index(session: Session) -> str:
     return render_template(
         "console/access/services.html",
         page=page,
-        refusals=_load_refusals(session),
+        refused_ids=_list_refused_ids(session),
         name_part=name_part,
         selected_status=status,
         statuses=list(ClientStatus),
@@ -157,6 +161,12 @@ def dismiss_outbox(session: Session, service_id: str) -> Response:
     return redirect(url_for("console.overview.index"), 303)
 
 
+def _list_refused_ids(session: Session) -> set[bytes]:
+    """Return the ids of the tenant's clients that are refused, or whose publishes are."""
+    senders = list_refused_senders(session, database_now(session), current_user.admin.tenant_id)
+    return {*_load_refusals(session), *(sender.id for sender in senders)}
+
+
 def _load_refusals(session: Session) -> dict[bytes, CurrentRefusal]:
     """Return why the server refuses services of the tenant, by their ids."""
     refused = list_refused_services(session, current_user.admin.tenant_id, database_now(session))
@@ -190,6 +200,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
         service=service,
         editor=load_editor(session, SERVICE, get_grants(session, service.id)),
         refusal=_load_refusals(session).get(service.id),
+        is_refused=service.id in _list_refused_ids(session),
         outboxes=list_reports(session, admin, service),
         credentials=page.items,
         can_add_secret=len(secrets) < credentials.MAX_SECRETS,

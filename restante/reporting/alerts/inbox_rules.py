@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -19,6 +19,7 @@ from restante.reporting.stats.progress import dismiss_expiries
 
 MAX_DIAGNOSED = 20
 """A notification gives the cause for this many inboxes of a row, and only names the others."""
+MAX_DISMISSED = 100
 
 _ROWS = {
     Reason.REFUSED: (Severity.ERROR, "Refused by the server"),
@@ -44,6 +45,11 @@ class InboxGroup:
     reason: Reason
     agent_ids: Sequence[bytes]
 
+    @property
+    def dismissible_ids(self) -> list[str]:
+        """The public IDs that the row's Dismiss button sends."""
+        return [encode_id(Prefix.AGENT, agent_id) for agent_id in self.agent_ids[:MAX_DISMISSED]]
+
 
 def check_inboxes(tenant: TenantState) -> list[Alert]:
     """Return a row for each reason that is the first finding of some inbox."""
@@ -61,12 +67,16 @@ def list_named_inboxes(alerts: Sequence[Alert], *, per_row: int) -> list[bytes]:
     return [agent_id for group in groups for agent_id in group.agent_ids[:per_row]]
 
 
-def dismiss_dropped(tenant: TenantState) -> None:
-    """Hide the row about expired events. `restante.dismissals` says for how long."""
+def dismiss_dropped(tenant: TenantState, public_ids: Collection[str]) -> None:
+    """Hide the row about expired events for some agents. `restante.dismissals` says for how long."""
     tenant.admin.require(Permission.EVENTS_DISCARD)
-    if agent_ids := _group_inboxes(tenant)[Reason.DROPPED]:
-        dismiss_expiries(tenant.session, tenant.admin.tenant_id, agent_ids)
-        tenant.admin.record(tenant.session, Action.ALERT_DISMISS, reason="Expired events")
+    in_row = {encode_id(Prefix.AGENT, id_): id_ for id_ in _group_inboxes(tenant)[Reason.DROPPED]}
+    chosen = sorted(in_row.keys() & public_ids)[:MAX_DISMISSED]
+    dismiss_expiries(tenant.session, tenant.admin.tenant_id, [in_row[each] for each in chosen])
+    for public_id in chosen:
+        tenant.admin.record(
+            tenant.session, Action.ALERT_DISMISS, public_id, reason="Expired events"
+        )
 
 
 def _group_inboxes(tenant: TenantState) -> defaultdict[Reason, list[bytes]]:

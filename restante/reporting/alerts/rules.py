@@ -62,7 +62,7 @@ def check_disk(tenant: TenantState) -> list[Alert]:
 
 
 def check_services(tenant: TenantState) -> list[Alert]:
-    """Report the services that the server refuses, and those whose publishes it keeps refusing.
+    """Report the services that the server refuses, and the senders whose publishes it keeps refusing.
 
     A restart with a new secret notifies nobody.
     """
@@ -71,9 +71,9 @@ def check_services(tenant: TenantState) -> list[Alert]:
         public_id, is_due = item.client.public_id, now - item.locked_out_since >= RESTART_TIME
         return Problem("Service refused by the server", public_id, public_id, is_due)
 
-    def describe_sender(service: Client) -> Problem:
-        advice = "The events were not stored. The service's page has the error."
-        return Problem("Publishes refused", service.public_id, service.public_id, advice=advice)
+    def describe_sender(sender: Client) -> Problem:
+        advice = "The events were not stored. The overview has the error."
+        return Problem("Publishes refused", sender.public_id, sender.public_id, advice=advice)
 
     session, now, tenant_id = tenant.session, tenant.now, tenant.admin.tenant_id
     refused = list_refused_services(session, tenant_id, now)

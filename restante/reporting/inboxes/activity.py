@@ -17,6 +17,7 @@ from restante.models.stats import InboxHistory, InboxProgress
 from restante.models.types import AnySelect
 from restante.notifications.presence import SLEEP_GAP
 from restante.reporting.inboxes.findings import iter_batches
+from restante.reporting.stats.arrivals import count_arrivals
 from restante.reporting.stats.slots import MINUTE, slot_start
 from restante.storage.clock import LONG_AGO
 
@@ -98,6 +99,20 @@ def count_throughput(
         rows = session.execute(_THROUGHPUT, {"ids": ids, "since": slot_start(since, MINUTE)})
         counts.update({agent_id: Throughput(*map(int, sums)) for agent_id, *sums in rows})
     return counts
+
+
+def count_current_throughput(
+    session: Session, agent_ids: Collection[bytes], *starts: datetime
+) -> list[defaultdict[bytes, Throughput]]:
+    """Count the events of a few agents since each start, with the arrivals that are not sampled yet."""
+    periods = [count_throughput(session, agent_ids, since) for since in starts]
+    unsampled = count_arrivals(session, b"", sorted(agent_ids)).counts if agent_ids else {}
+    for (agent_id, _, minute), counts in unsampled.items():
+        for since, period in zip(starts, periods, strict=True):
+            if minute >= slot_start(since, MINUTE):
+                arrived, completed = period[agent_id]
+                period[agent_id] = Throughput(arrived + counts.arrived, completed)
+    return periods
 
 
 def load_handled_times(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, datetime]:

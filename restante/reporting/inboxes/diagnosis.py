@@ -31,7 +31,7 @@ from restante.models.types import Instant
 from restante.notifications.presence import SLEEP_GAP
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import obstacles
-from restante.reporting.inboxes.activity import Throughput, count_throughput
+from restante.reporting.inboxes.activity import Throughput, count_current_throughput
 from restante.reporting.inboxes.backlogs import (
     LONG_WAIT,
     SHORT_WAIT,
@@ -159,6 +159,8 @@ class Diagnosis:
         """Return the most exact reason for one of the findings."""
         if finding is Reason.ACCESS:
             return self._explain_access()
+        if finding is Reason.DROPPED and self.reason is Reason.BEHIND:
+            return Reason.BEHIND
         return (self.reason or finding) if finding is Reason.OVERDUE else finding
 
     def describe(self, finding: Reason) -> ReasonText:
@@ -204,7 +206,8 @@ class Diagnosis:
         if not (is_seen or inbox.streams or inbox.has_callback or inbox.counts[Status.CLAIMED]):
             return Reason.OFFLINE
         arrived, completed = self._choose_throughput()
-        if completed and arrived >= BEHIND_FACTOR * completed and self._waited >= MIN_TIME_BEHIND:
+        is_late = self._waited >= MIN_TIME_BEHIND or Reason.DROPPED in self.findings
+        if completed and arrived >= BEHIND_FACTOR * completed and is_late:
             return Reason.BEHIND
         return Reason.BUSY if completed or inbox.counts[Status.CLAIMED] else Reason.AGENT
 
@@ -243,8 +246,8 @@ def diagnose(
     now, server_limit = database_now(session), context(session).limits.max_pending
     waits = list_waits(session, admin.tenant_id, overviews)
     busy_ids = [each.agent.id for each in overviews if each.agent.id in backlogs]
-    recent = count_throughput(session, busy_ids, now - SHORT_WAIT)
-    throughput = count_throughput(session, busy_ids, now - THROUGHPUT_PERIOD)
+    starts = now - SHORT_WAIT, now - THROUGHPUT_PERIOD
+    recent, throughput = count_current_throughput(session, busy_ids, *starts)
     diagnoses = {
         (id_ := inbox.agent.id): Diagnosis(
             inbox=inbox,

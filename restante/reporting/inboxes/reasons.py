@@ -108,7 +108,9 @@ REASON_TEXTS: Mapping[Reason, ReasonText] = {
         "a person", "No member has answered yet.", "Ask a member who answers this inbox."
     ),
     Reason.RETRY: _FAILED,
-    Reason.POSTPONED: ReasonText("a time that it chose", "The handler has postponed the work."),
+    Reason.POSTPONED: ReasonText(
+        "the handler's chosen time", "The handler has postponed the work."
+    ),
     Reason.ORDERING_KEY: ReasonText(
         "an earlier event",
         "An earlier event with the same ordering key has not ended.",

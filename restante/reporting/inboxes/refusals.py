@@ -20,7 +20,7 @@ IDLE_REFUSAL_LIFETIME = timedelta(days=1)
 RESTART_TIME = timedelta(minutes=5)
 """A deployment or a reboot interrupts a client for less than this."""
 MIN_REFUSED_MINUTES = 3
-"""A service has the symptom "refused" if its publishes were refused in this many recent minutes."""
+"""A sender has the symptom "refused" if its publishes were refused in this many recent minutes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ def list_refused_services(session: Session, tenant_id: bytes, now: datetime) -> 
 def list_refused_senders(
     session: Session, now: datetime, tenant_id: bytes | None = None
 ) -> list[Client]:
-    """Return the active services whose publishes keep being refused, most recently refused first.
+    """Return the active services and agents whose publishes keep being refused, most recently refused first.
 
     Without `tenant_id`, return those of all tenants. Each one's `presence` has the last error.
     """

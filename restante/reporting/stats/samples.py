@@ -40,7 +40,7 @@ class Measure(StrEnum):
     OVERDUE = "overdue"
     OVERDUE_URGENT = "overdue_urgent"
     DROPPED = "dropped"
-    REFUSED = "refused"  # This counts the services whose publishes are refused.
+    REFUSED = "refused"  # This counts the senders whose publishes are refused.
     SAMPLE_AGE = "sample_age_seconds"  # Computed on read, not stored.
 
 

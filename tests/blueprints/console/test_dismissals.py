@@ -10,7 +10,7 @@ import pytest
 
 from restante.models.members import Role
 from restante_server.jobs import stats
-from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.browser import signed_in, visit
 from tests.blueprints.console.support.pages import list_alerts
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.asks import run_timers
@@ -97,5 +97,21 @@ def test_row_returns_for_new_trouble_after_it_would_have_ended(
 def test_another_tenant_cannot_dismiss_the_row(world: World, trouble: Trouble) -> None:
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
-    assert rival.post(trouble.path, {"csrf": rival.token()}).status_code == 303
+    form = visit(world, "/overview").page.form(trouble.path)
+    assert rival.post(trouble.path, form | {"csrf": rival.token()}).status_code == 303
     assert len(list_alerts(world)) == 1
+
+
+def test_dismissal_covers_only_what_the_page_showed(
+    world: World, trouble: Trouble, bob: Caller
+) -> None:
+    browser = visit(world, "/overview")
+    if "expired" in trouble.path:
+        bob.publish(bob, expires_in_seconds=1)
+        run_timers(world, 2)
+        stats.save_history(make_job("cleanup", world.state.database), world.state.counters)
+    else:
+        deliver(world, make_source(world, bob, name="bob"), secret="forged")
+    browser.send(trouble.path)
+    (title,) = list_alerts(world)
+    assert "bob" in title

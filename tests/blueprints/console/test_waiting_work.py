@@ -13,7 +13,7 @@ from restante.models.members import Role
 from restante.permissions.scopes import TenantScope
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante_server.jobs import stats
-from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.browser import signed_in, visit
 from tests.blueprints.console.support.pages import list_alerts
 from tests.blueprints.console.support.presence import save_presence
 from tests.blueprints.console.support.publishing import make_schedule
@@ -145,7 +145,7 @@ def test_row_has_the_facts_of_its_inbox(scene: Scene) -> None:
         "20 pending",
         "7 min wait",
         "2 to retry",
-        "28 arrived and",
+        "28 arrived in 15 min",
         "8 completed in 15 min",
     ]
 
@@ -263,6 +263,25 @@ def test_sender_with_a_wrong_recipient_is_named_after_three_minutes(scene: Scene
     scene.run(1, send)
     assert list_alerts(scene.world) == ["The server refuses the events of ci"]
     assert "<b>nobody</b>" in scene.read()[0]
+    assert "ci refused" in visit(scene.world, "/services").page.one("tbody").text
     assert scene.world.state.database.run(latest_samples)[GLOBAL_SCOPE, Measure.REFUSED] == 1
     scene.run(2)
     assert scene.read()[0] == GREEN
+
+
+def test_agent_whose_publishes_are_refused_is_named(scene: Scene) -> None:
+    event = {"recipients": ["nobody"], "project": "main", "payload": {}}
+    scene.run(3, lambda s: s.bob.post("events", event))
+    assert list_alerts(scene.world) == ["The server refuses the events of bob"]
+
+
+def test_arrivals_are_counted_before_they_are_sampled(scene: Scene) -> None:
+    scene.run(1, Scene.publish)
+    scene.publish(2)
+    assert scene.read()[1]["bob"][4] == "3 arrived in 15 min"
+
+
+def test_row_about_a_feed_says_that_its_agent_is_too_slow(scene: Scene) -> None:
+    scene.run(4, lambda s: (s.publish(4, expires_in_seconds=30), s.complete(1)))
+    scene.publish(expires_in_seconds=30)
+    assert "expired. Events arrive faster than the agent completes them." in scene.read()[0]

@@ -239,7 +239,10 @@ class Agent:
             else max(each.waits_from, each.claimed_at or now)
             for each in self.list_diaries("claimed")
         ]
-        longest = max(self.measure_wait(), now - min(runs, default=now))
+        is_waiting = any(each.waits_from <= now for each in self.list_diaries("pending"))
+        # By default, an inbox in which nothing waits any more is not overdue.
+        waited = self.measure_wait() if is_waiting or self.max_wait_seconds else timedelta()
+        longest = max(waited, now - min(runs, default=now))
         if longest.total_seconds() >= (self.max_wait_seconds or 3_600):
             yield "overdue"
         if any(now - at <= DAY + (0 if surely else 15) * MINUTE for at in self.expiries):
