@@ -480,7 +480,7 @@ export class Worker {
     while (!isIdle() && remaining() > 0) await this.waitForChange(remaining());
     if (!isIdle() && !this.#fatalError) {
       this.log.warn(
-        "Stopping before all events are finished, so their unsaved work will be repeated. To wait longer, " +
+        "Stopping before all events are finished, so their unsaved work may be repeated. To wait longer, " +
           `increase drainSeconds. count=${this.leases.size}`,
       );
     }
@@ -506,6 +506,10 @@ export class Worker {
     } catch (error) {
       if (!this.closed) this.fail(new errors.ConfigurationError(`The worker failed: ${error}`, { cause: error }));
     }
+  }
+
+  get isStopping() {
+    return this.#stoppedAt !== null;
   }
 
   /**

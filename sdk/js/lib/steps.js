@@ -168,6 +168,8 @@ export class StepRunner {
 
   async #prepare() {
     if (this.#delivery.hasHandlerEnded) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
+    // A shutdown could cut off a new step, so the handler stops between two steps.
+    if (this.#store.isStopping && !this.#runningFunctions) this.#delivery.stop("shutdown");
     this.#throwIfStopped();
     await this.#store.prepare(this.#delivery);
   }
@@ -309,6 +311,10 @@ export class WorkerStepStore {
     this.#worker = worker;
     this.#client = worker.client.withOptions({ maxRetries: 0 });
     this.log = worker.log;
+  }
+
+  get isStopping() {
+    return this.#worker.isStopping;
   }
 
   /** @param {Delivery} delivery */

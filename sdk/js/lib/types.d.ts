@@ -111,6 +111,8 @@ export interface Reservation {
 /** Where a StepRunner saves results. */
 export interface StepStore {
   log: Log;
+  /** True once the worker has been asked to stop. */
+  readonly isStopping?: boolean;
   /** Resolve when a step can start, or when the handler must stop. */
   prepare(delivery: Delivery): Promise<void>;
   /** Return true once the step is stored, or false if the handler must stop. Throws an ApiError for a refused step. */

@@ -59,6 +59,9 @@ class CallbackStepSaver:
         except errors.RestanteError as error:
             raise _make_outage(delivery, error, f"save the step {step['name']!r}") from None
 
+    def stop_if_shutting_down(self, delivery: WorkerDelivery) -> None:
+        pass  # The web server decides when a request ends.
+
     def get_grace_seconds(self, delivery: WorkerDelivery) -> float:
         return delivery.lease_remaining_ms / 2000  # The response must not be late.
 

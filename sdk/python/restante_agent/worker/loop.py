@@ -65,7 +65,7 @@ from restante_agent.worker.stream import NotificationListener
 Recovery = Callable[[errors.CursorGone, State | None], None]
 
 _DRAIN_ENDED = (
-    "Stopping before all events are finished, so their unsaved work will be repeated. To wait longer,"
+    "Stopping before all events are finished, so their unsaved work may be repeated. To wait longer,"
     " increase drain_seconds (--drain). count=%d"
 )
 

@@ -47,6 +47,10 @@ class StepSaver:
                 return
             failures += 1
 
+    def stop_if_shutting_down(self, delivery: WorkerDelivery) -> None:
+        if self._state.stopping:
+            delivery.stop(StopReason.SHUTDOWN)
+
     def get_grace_seconds(self, delivery: WorkerDelivery) -> float:
         return self._lease_seconds  # The handler may have given up on a function that hangs.
 

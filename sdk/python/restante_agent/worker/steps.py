@@ -58,6 +58,9 @@ class StepStore(Protocol):
     async def save(self, delivery: Any, step: Step) -> None:
         """Save a step. Raises one of `CONTENT_ERRORS` if it is refused, or else a `HandlerExit`."""
 
+    def stop_if_shutting_down(self, delivery: Any) -> None:
+        """Stop a handler between two steps if a shutdown could cut off the next one."""
+
     def get_grace_seconds(self, delivery: Any) -> float:
         """Return how long a step may go on after its handler has ended."""
 
@@ -203,6 +206,8 @@ class Steps:
 
     async def _wait_for_lease(self, *, is_async: bool) -> None:
         delivery = self._delivery
+        if not self._running_functions:
+            self._store.stop_if_shutting_down(delivery)
         while True:
             delivery.raise_if_stopped()
             if self._store.is_ready(delivery):
@@ -298,6 +303,9 @@ class MemoryStepStore:
                 problem = {"pointer": "/step/result", "limit_bytes": DEFAULT_LIMIT_BYTES}
                 raise errors.build_api_error(problem, status=413)
             self.saved[step["name"]] = step["result"]
+
+    def stop_if_shutting_down(self, delivery: StepDelivery) -> None:
+        pass
 
     def get_grace_seconds(self, delivery: StepDelivery) -> float:
         return 0

@@ -224,13 +224,25 @@ test("a result is saved during a shutdown, which does not wait for an unreachabl
   ]) {
     const job = createJob();
     const handler = ({ step, signal }, agent) => {
-      job.inbox.before = before;
-      agent.stop();
-      return step("a", () => job.clock.sleep(HOUR, signal));
+      return step("a", () => {
+        job.inbox.before = before;
+        agent.stop();
+        return job.clock.sleep(HOUR, signal);
+      });
     };
     await runOnce(job, handler, { drainSeconds: 1 });
     assert.deepEqual(job.row.event.steps, expected);
   }
+});
+
+test("a shutdown releases the event between two steps", async () => {
+  const job = createJob();
+  await runOnce(job, async ({ step }, agent) => {
+    await step("a", () => void agent.stop());
+    await step("b", mustNotRun);
+  });
+  assert.deepEqual([job.row.event.steps, job.row.effects], [{ a: null }, ["renew", "release"]]);
+  assert.equal(job.row.event.attempts, 0);
 });
 
 test("a refused result rejects the event, with the remedy and without the server's quotation", async () => {

@@ -177,6 +177,18 @@ def test_cancellation_in_the_response_prevents_the_next_step(server: FakeServer,
     assert "is_late" not in row.event
 
 
+def test_shutdown_releases_the_event_between_two_steps(server: FakeServer, tmp_path: Path) -> None:
+    row, calls = server.inbox.rows[server.inbox.publish()], list[str]()
+
+    def handle(delivery: Delivery) -> None:
+        delivery.step("a", agent.stop)
+        delivery.step("b", lambda: calls.append("b"))
+
+    agent = make_agent(server, handle, tmp_path, drain_seconds=HOUR)
+    agent.run()
+    assert (calls, row.event["steps"], row.effects) == ([], {"a": None}, ["renew", "release"])
+
+
 def test_step_that_ends_during_a_shutdown_is_saved(
     server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
