@@ -233,16 +233,16 @@ def test_selecting_by_id_does_not_read_the_quarantine(
 
 
 @pytest.mark.parametrize(
-    ("path", "deepest"), [("/overview", 20), ("/overview", 0), ("/inboxes", 20)]
+    ("path", "listed"), [("/overview", 20), ("/overview", 0), ("/inboxes", 20)]
 )
 def test_page_reads_the_backlog_once(
-    world: World, agent: Caller, hundred_instructions: Mock, path: str, deepest: int
+    world: World, agent: Caller, hundred_instructions: Mock, path: str, listed: int
 ) -> None:
     browser, pages, counts = signed_in(world), [], []
     for added in (1, 500):
         agent.post("events", {"events": [build_event(agent, {})] * added})
         hundred_instructions.reset_mock()
-        with patch("blueprints.console.overview.MAX_BACKLOGS", deepest):
+        with patch("blueprints.console.overview.MAX_WAITING", listed):
             assert browser.get(path).status_code == 200
         pages.append(hundred_instructions.call_count)
         hundred_instructions.reset_mock()

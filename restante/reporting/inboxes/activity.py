@@ -17,7 +17,7 @@ from restante.models.stats import InboxHistory, InboxProgress
 from restante.models.types import AnySelect
 from restante.notifications.presence import SLEEP_GAP
 from restante.reporting.inboxes.findings import iter_batches
-from restante.reporting.stats.arrivals import count_arrivals
+from restante.reporting.stats.arrivals import count_unsampled
 from restante.reporting.stats.slots import MINUTE, slot_start
 from restante.storage.clock import LONG_AGO
 
@@ -106,12 +106,11 @@ def count_current_throughput(
 ) -> list[defaultdict[bytes, Throughput]]:
     """Count the events of a few agents since each start, with the arrivals that are not sampled yet."""
     periods = [count_throughput(session, agent_ids, since) for since in starts]
-    unsampled = count_arrivals(session, b"", sorted(agent_ids)).counts if agent_ids else {}
-    for (agent_id, _, minute), counts in unsampled.items():
+    for agent_id, events, last_at in count_unsampled(session, agent_ids):
         for since, period in zip(starts, periods, strict=True):
-            if minute >= slot_start(since, MINUTE):
+            if last_at >= since:
                 arrived, completed = period[agent_id]
-                period[agent_id] = Throughput(arrived + counts.arrived, completed)
+                period[agent_id] = Throughput(arrived + events, completed)
     return periods
 
 

@@ -74,11 +74,13 @@ class Runs(NamedTuple):
         since: The earliest start of their waits. A progress report starts a wait again.
         silent_since: The earliest time since which one has run without a progress report.
         reported_at: Their last progress report.
+        leased_until: The end of their last lease.
     """
 
     since: datetime
     silent_since: datetime
     reported_at: datetime | None
+    leased_until: datetime
 
 
 @dataclass(slots=True)
@@ -244,6 +246,7 @@ _RUN_COLUMNS: tuple[Any, ...] = (
     func.min(_WAITING_SINCE, type_=Instant),
     func.min(SILENT_SINCE, type_=Instant),
     func.max(case((_HAS_REPORTED, InboxEvent.waiting_since)), type_=Instant),
+    func.max(LeaseEntry.due_at, type_=Instant),
 )
 _IS_WAITING = (bindparam("now", type_=Instant) >= _WAITING_SINCE) & ~AWAITS_ANSWER
 _HAS_LAPSED = InboxEvent.claim_ended_by == ClaimEnd.LEASE_EXPIRED.value

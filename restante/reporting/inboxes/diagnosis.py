@@ -147,7 +147,7 @@ class Diagnosis:
         if wait.reason is Reason.RETRY and not has_failed(wait.first):
             return Reason.POSTPONED if wait.is_chosen else Reason.OUTAGE
         if wait.reason is Reason.ACCESS:
-            return self._explain_access()
+            return Reason.REFUSED if self.inbox.refusal else self._explain_access()
         return self._explain_agent() if wait.reason is Reason.AGENT else wait.reason
 
     @property
@@ -185,8 +185,6 @@ class Diagnosis:
 
     def _explain_access(self) -> Reason:
         agent = self.inbox.agent
-        if self.inbox.refusal:
-            return Reason.REFUSED
         if agent.status is not ClientStatus.ACTIVE:
             return Reason.DISABLED
         if agent.answered_by_people:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from datetime import datetime
 
 from sqlalchemy import select
 
@@ -188,7 +189,7 @@ def check_offline(
         agent_id
         for agent_id, symptom in first.items()
         if agent_id in with_pending
-        and _may_come_from_sleep(symptom, backlogs[agent_id])
+        and _may_come_from_sleep(symptom, backlogs[agent_id], now)
         and not inboxes.get_settings(agent_id).max_wait_seconds
     ]
     if not candidates:
@@ -211,7 +212,7 @@ def check_offline(
     ]
 
 
-def _may_come_from_sleep(symptom: Reason, backlog: Backlog) -> bool:
+def _may_come_from_sleep(symptom: Reason, backlog: Backlog, now: datetime) -> bool:
     if symptom is Reason.FAILING:
         return 2 * sum(each.lapses for each in backlog.retries) > backlog.retry_count
-    return symptom is Reason.OVERDUE and not backlog.runs
+    return symptom is Reason.OVERDUE and not (backlog.runs and backlog.runs.leased_until > now)

@@ -7,8 +7,9 @@ counted. The mark moves in the transaction that adds the counts, so every event 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
 from sqlalchemy import bindparam, func, insert, or_, select
 from sqlalchemy.orm import Session
@@ -68,6 +69,24 @@ def count_arrivals(
     }
     has_more = not budget or len(inboxes) == INBOXES_PER_BATCH
     return ArrivalBatch(counts, marks, after if has_more else None)
+
+
+def count_unsampled(session: Session, ids: Collection[bytes]) -> list[tuple[bytes, int, datetime]]:
+    """Count the arrivals of up to 100 inboxes that the history lacks, without reading their events.
+
+    Returns:
+        The id of each inbox that has any, their number, and the time of the last one.
+    """
+    query = _WITH_NEW_EVENTS.add_columns(Inbox.changed_at).where(Inbox.recipient_id.in_(ids))
+    return [
+        (
+            row.recipient_id,
+            Numbering(row.head, row.skips).count(after=row.mark or 0),
+            row.changed_at,
+        )
+        for row in (session.execute(query, {"after": b""}) if ids else ())
+        if row.changed_at
+    ]
 
 
 def save_arrivals(session: Session, batch: ArrivalBatch) -> None:

@@ -58,8 +58,12 @@ KEPT_ROWS = {
     "restante_credential": column("kind") != "a2a_push",
     "restante_source_count": column("outcome") != "over_quota",
 }
-# `test_login_lifetime.py` checks these.
-CHANGED_COLUMNS = {"restante_refresh_family": "expires_at", "restante_refresh_token": "expires_at"}
+# `test_login_lifetime.py` and `test_waiting_work.py` check these.
+CHANGED_COLUMNS = {
+    "restante_refresh_family": "expires_at",
+    "restante_refresh_token": "expires_at",
+    "restante_agent_inbox": "claim_ended_by",
+}
 
 
 def get_new_name(name: str) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -27,7 +28,9 @@ from restante.inbox.state.cancel import cancel_waiting
 from restante.lifecycle import State
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.restore import restore_inboxes
-from restante.reporting.inboxes.backlogs import load_near_expiries
+from restante.reporting.inboxes.findings import Finding
+from restante.reporting.inboxes.reasons import Reason
+from restante.reporting.inboxes.urgency import load_near_expiries
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.group_commit import GroupCommitter, Postponed
@@ -171,7 +174,9 @@ def test_key_moves_on_after_the_clock_steps_back(inbox: AgentInbox) -> None:
 def test_completed_head_raises_no_alarm(inbox: AgentInbox) -> None:
     inbox.publish(ordering_key="k", expires_in_seconds=600)
     ack_while_key_is_locked(inbox, inbox.take_one())
-    assert inbox.run(lambda s: load_near_expiries(s, [inbox.id], database_now(s))) == {}
+    now = inbox.run(database_now)
+    overdue = Finding(Reason.OVERDUE, inbox.id, now)
+    assert inbox.run(lambda s: load_near_expiries(s, [overdue], now + timedelta(days=1))) == {}
     assert inbox.run(timers.oldest_due) is None
     assert not inbox.run(lambda session: find_wrong_entries(session.connection()))
 

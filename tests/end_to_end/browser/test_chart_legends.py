@@ -64,7 +64,8 @@ def test_no_legend_or_tile_is_cut_off(browser: Browser, server: SeededServer, wi
     agent_path = f"/inboxes/{server.agents['night-batch'].id}"
     with server.context(browser, viewport={"width": width, "height": 900}) as context:
         page = open_tab(context)
-        for path, legends in (("/overview", 4), (f"{agent_path}/metrics", 3), (agent_path, 1)):
+        small = 1 if width > 390 else 0  # A phone hides the chart above an agent's events.
+        for path, legends in (("/overview", 4), (f"{agent_path}/metrics", 3), (agent_path, small)):
             page.goto(path)
             expect(page.locator(".legend:visible")).to_have_count(legends)
             assert page.evaluate(_LIST_CLIPPED) == [], path

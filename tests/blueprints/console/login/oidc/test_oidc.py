@@ -251,7 +251,7 @@ def test_saved_form_outlasts_a_sign_in_in_another_tab(visitor: Visitor, world: W
     visitor.get("/account")
     saved = visitor.post("/services/new", name="shop").location.partition("next=")[2]
     visitor.sign_in()
-    assert 'value="shop"' in visitor.get(saved).text
+    assert ">shop<" in visitor.get(saved).text
 
 
 def test_disabled_invitee_is_not_bound_to_the_identity(visitor: Visitor, world: World) -> None:
