@@ -78,7 +78,8 @@ def check_overdue(inboxes: InboxSet, backlogs: Backlogs) -> list[Finding]:
     by_default, at_earliest = now - LONG_WAIT, now - SHORT_WAIT
     for agent_id, backlog in backlogs.items():
         since, runs = backlog.since or now, backlog.runs
-        if since > at_earliest and not runs:
+        may_exceed_own = since <= at_earliest and agent_id in inboxes.unusual_settings
+        if not (runs or since <= by_default or may_exceed_own):
             continue
         settings = inboxes.get_settings(agent_id)
         if seconds := settings.max_wait_seconds:

@@ -25,12 +25,11 @@ def rank_waiting_work(inboxes: InboxSet, backlogs: Backlogs, *, limit: int) -> l
     doubtful = {id_ for id_, backlog in backlogs.items() if not backlog.is_healthy(now)}
     is_working = _load_online_agents(inboxes, doubtful) if doubtful else {}
     pending = {depth.recipient_id: depth.total.pending for depth in inboxes.depths}
-
-    def rank(agent_id: bytes) -> tuple[int, int, bytes]:
-        group = _GROUPS[is_working.get(agent_id)] if agent_id in doubtful else len(_GROUPS)
-        return group, -pending.get(agent_id, 0), agent_id
-
-    return heapq.nsmallest(limit, backlogs, key=rank)
+    ranks = [
+        (_GROUPS[is_working.get(id_)] if id_ in doubtful else _HEALTHY, -pending.get(id_, 0), id_)
+        for id_ in backlogs
+    ]
+    return [agent_id for _, _, agent_id in heapq.nsmallest(limit, ranks)]
 
 
 def _load_online_agents(inboxes: InboxSet, among: Collection[bytes]) -> dict[bytes, bool]:
@@ -57,3 +56,4 @@ def _load_online_agents(inboxes: InboxSet, among: Collection[bytes]) -> dict[byt
 
 _GROUPS = {False: 0, True: 1, None: 2}
 """The order of agents that complete nothing, that complete events, and that are offline."""
+_HEALTHY = len(_GROUPS)

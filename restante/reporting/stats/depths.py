@@ -151,14 +151,18 @@ def measure_tenant(session: Session, tenant_id: bytes) -> list[InboxDepth]:
 def _load_counts(session: Session, inboxes: Any, **values: Any) -> dict[bytes, list[Any]]:
     """Return the rows of `_select_depths` by inbox id."""
     counts = defaultdict[bytes, list[Any]](list)
-    query = _select_depths(inboxes, session.connection().dialect.name)
-    for row in session.connection().execute(query, values).all():
+    connection = session.connection()
+    for row in connection.execute(_select_depths(inboxes, connection.dialect.name), values).all():
         counts[row[0]].append(row[1:])
     return counts
 
 
-def _build_depth(recipient_id: bytes, tenant_id: bytes, rows: Iterable[Any]) -> InboxDepth:
+def _build_depth(recipient_id: bytes, tenant_id: bytes, rows: Sequence[Any]) -> InboxDepth:
     """Add up an inbox's rows in lists, which takes half the time of `sum_depths`."""
+    if len(rows) == 1 and rows[0][1] in PENDING_STATES:  # Most inboxes need no sums.
+        group = PendingGroup._make(rows[0])
+        depth = Depth(group.events, 0, 0, 0, group.oldest_at)
+        return InboxDepth(recipient_id, tenant_id, {group.project_id: depth}, (group,))
     projects, groups = dict[bytes, list[Any]](), []
     for row in rows:
         project_id, state, events, _, oldest_at, _, _, _ = row
@@ -168,7 +172,7 @@ def _build_depth(recipient_id: bytes, tenant_id: bytes, rows: Iterable[Any]) -> 
             groups.append(PendingGroup._make(row))
             values[-1] = min(oldest_at, values[-1] or oldest_at)
     depths = {project_id: Depth._make(values) for project_id, values in projects.items()}
-    return InboxDepth(recipient_id, tenant_id, depths, groups)
+    return InboxDepth(recipient_id, tenant_id, depths, tuple(groups))
 
 
 @cache
