@@ -115,6 +115,8 @@ def _select_refusals(session: Session, admin: AdminCaller) -> AnySelect:
     return (
         select(SourceCount.source_id, SourceCount.outcome)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .with_hint(Source, "FORCE INDEX (uq_restante_source_tenant_id_name)", "mysql")
+        .with_hint(SourceCount, "FORCE INDEX (PRIMARY)", "mysql")
         .join_from(Source, SourceCount, SourceCount.source_id == Source.source_id)
         .where(Source.tenant_id == admin.tenant_id, SourceCount.dismissed_at.is_(None))
         .where(SourceCount.outcome.in_([outcome.value for outcome in REFUSALS]))
