@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
@@ -87,7 +86,7 @@ def test_each_burst_causes_one_turn_and_the_hook_ends_with_the_harness(
             with laptop.agent.client() as client:
                 for event in client.claim(limit=50).events:
                     client.ack(event.event_id, event.claim_generation)
-            assert re.search(r"claimable\W+0", (yield "claim", {}))
+            assert "nothing to claim" in (yield "claim", {})
             yield END_TURN
         raise AssertionError("The harness was woken without an event.")
 
