@@ -71,6 +71,10 @@ def test_alerts_read_few_rows(database: TestDatabase) -> None:
             for table, rows in zip(TABLES, contents, strict=True):
                 connection.execute(insert(table), rows)
         check()
+        # A busy server closes tables. A reopened table has its stored row count, which is zero.
+        with database.engine.begin() as connection:
+            connection.execute(text(f"FLUSH TABLES {', '.join(names)}"))
+        check()
         with database.engine.begin() as connection:
             connection.execute(text(f"ANALYZE TABLE {', '.join(names)}")).all()
         check()
