@@ -278,7 +278,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         poll = NotificationPollJob(database, hub, deduplicator)
         # This process has no streams, but commands that need an idle database must notice it.
         no_streams = OpenStreams(hub, limit=0, heartbeat_seconds=settings.heartbeat_seconds)
-        jobs += [streams.StreamRegistryJob(database, no_streams)]
+        jobs.insert(0, streams.StreamRegistryJob(database, no_streams))
         _run_until_signal(JobGroup([*checks, poll, *jobs, _make_metrics_job(database, updater)]))
         return {}
     finally:

@@ -19,7 +19,7 @@ from restante.ids import new_id
 from restante.notifications import registry
 from restante.notifications.presence import Activity, PresenceBuffer
 from restante.storage.transaction import Database
-from restante_server.jobs.base import Job, JobResult
+from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult
 from restante_server.streams import EndReason, OpenStreams, Stream
 
 MAX_UNCHECKED_HEARTBEATS = 3
@@ -115,6 +115,15 @@ class StreamRegistryJob(Job):
         self._registered: set[bytes] = set()
         self._needs_full_write = True
         self._pass_number = 0
+
+    def start(self) -> None:
+        """Register this process before it does any work, and start the loop.
+
+        Commands that need an idle database, such as `secrets reset`, look for this registration.
+        """
+        with suppress(*TRANSIENT_ERRORS):  # The first pass tries again, and logs a failure.
+            self._record_heartbeat()
+        super().start()
 
     def run_once(self) -> JobResult:
         if self._pass_number % LIVENESS_UPDATE_PASSES == 0:

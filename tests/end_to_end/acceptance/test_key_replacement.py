@@ -86,7 +86,6 @@ def test_rotation_refuses_unless_the_server_and_the_shell_have_the_new_key(tmp_p
 
         assert served.stop() == 0
         served.restart()
-        wait_until(lambda: served.database.run(count_live_nodes), "the server's heartbeat")
         old_shell = RestanteCommand(served.database_url)
         assert "another secret key" in old_shell.run("secrets", "rotate").stderr
         assert served.command.json("secrets", "rotate")["reencrypted"] >= 5

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import delete, select
@@ -10,7 +11,7 @@ from sqlalchemy import delete, select
 from restante.errors import Overloaded
 from restante.models.notifications import Node, OpenStream
 from restante.notifications.hub import Hub
-from restante.notifications.registry import MAX_STREAMS_PER_AGENT
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT, count_live_nodes
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
 from restante_server.streams import EndReason, OpenStreams, Stream
 from tests.support.clock import FakeClock
@@ -28,6 +29,28 @@ def registrar(database: TestDatabase, streams: OpenStreams) -> StreamRegistryJob
 def rows(database: TestDatabase) -> set[bytes]:
     found = select(OpenStream.stream_id)
     return set(database.run(lambda session: session.execute(found).scalars().all()))
+
+
+def test_process_is_registered_before_the_first_pass(
+    registrar: StreamRegistryJob, database: TestDatabase
+) -> None:
+    registrar.request_stop()  # The loop then ends without a pass.
+    registrar.start()
+    assert database.run(count_live_nodes) == 1
+    registrar.stop()
+
+
+def test_process_starts_while_the_database_is_unavailable(
+    registrar: StreamRegistryJob, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registrar.request_stop()
+    with monkeypatch.context() as patch:
+        patch.setattr(database, "run", Mock(side_effect=Overloaded))
+        registrar.start()
+    assert registrar.is_looping
+    registrar.run_once()
+    assert database.run(count_live_nodes) == 1
+    registrar.stop()
 
 
 def test_rows_follow_streams(
