@@ -14,7 +14,7 @@ SERVES = sys.argv[2:] == ["serve"]
 
 # The original functions, saved before gevent patches them.
 from os import fork, waitpid
-from signal import SIG_DFL, SIG_IGN, SIGCHLD, signal
+from signal import SIG_DFL, SIG_IGN, SIGCHLD, SIGHUP, signal
 from socket import recv_fds, socket
 
 if SERVES:
@@ -119,6 +119,7 @@ def _watch(request: dict[str, Any], status_pipe: int) -> None:
 def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr: str) -> int:
     """In the second fork, run the command in a new session and return its exit code."""
     os.setsid()
+    signal(SIGHUP, SIG_DFL)  # A test run under nohup ignores it.
     opened = (
         os.open(os.devnull, os.O_RDONLY),
         *(os.open(p, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600) for p in (stdout, stderr)),

@@ -30,7 +30,12 @@ class DumpScript:
         program.write_text(f"#!/bin/sh\necho 'The first table'\n{last_line}\n")
         program.chmod(0o700)
         env = {"PATH": f"{folder}:{os.environ['PATH']}"}
-        self.process = Process(["sh", script], log=folder / "log", env=env)
+        # Under nohup, the shell would inherit an ignored SIGHUP, which it cannot trap.
+        previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        try:
+            self.process = Process(["sh", script], log=folder / "log", env=env)
+        finally:
+            signal.signal(signal.SIGHUP, previous)
 
     def read_backups(self) -> list[str]:
         return [file.read_text() for file in self.backups.glob("*")]
