@@ -24,8 +24,11 @@ PAGE_BYTES = 4 * 1024 * 1024
 PROGRESS_BYTES = 4 * 1024
 """The maximum size of the progress that a renewal reports."""
 
-MAX_STEPS = 100
+MAX_STEPS = 1_000
 """The maximum number of steps that an event can save."""
+
+MAX_STEP_BYTES = 8 * 1024 * 1024
+"""The size of an event's step results, questions and answers together. Only an answer can exceed it."""
 
 PAGE_EXAMINED = 2_000
 """The number of events that one page scans at most, whether or not they match its filter."""

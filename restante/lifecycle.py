@@ -5,10 +5,10 @@ This module does no I/O. `next_state` chooses an event's state, and `inbox.state
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import IntEnum, StrEnum
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 
 class Status(StrEnum):
@@ -133,6 +133,9 @@ ENDS_CLAIM_WITHOUT_ACK = frozenset(
 MAX_ASKS = 100
 """The number of questions that an event may ask. A redrive resets its count."""
 
+MAX_FAILED_ATTEMPTS = 100
+"""The failed attempts after which an event is quarantined, even if it has made progress."""
+
 ATTEMPTS_EXHAUSTED = "attempts_exhausted"
 CANCEL_REQUESTED = "cancel_requested"
 RELEASE_LOOP = "release_loop"
@@ -174,6 +177,7 @@ class EventRow:
     claim_ended_by: int
     attempts: int
     max_attempts: int
+    forgiven_attempts: int
     releases: int
     # Ordering key
     key_hash: bytes | None
@@ -184,8 +188,16 @@ class EventRow:
     cancel_requested: bool
     superseded: bool
     redriven: bool
+    # Steps and questions
+    steps: int
+    step_bytes: int
     asks: int
     question_id: bytes | None
+
+    @property
+    def attempt_limit(self) -> int:
+        """The `max_attempts` that applies now, which is lower close to `MAX_FAILED_ATTEMPTS`."""
+        return min(self.max_attempts, MAX_FAILED_ATTEMPTS - self.forgiven_attempts)
 
 
 @dataclass(slots=True, eq=False)
@@ -197,6 +209,9 @@ class LockedEvent(EventRow):
 
     envelope: bytes
     options: bytes | None
+
+
+EventT = TypeVar("EventT", bound=EventRow)
 
 
 class TimedEvent(Protocol):
@@ -277,7 +292,7 @@ def _find_ending(
         return Step(trigger, State.CANCELLED, CANCEL_REQUESTED)
     if trigger is Trigger.REJECT:
         return Step(trigger, State.QUARANTINED, "rejected")
-    if trigger in (Trigger.FAIL, Trigger.LEASE_END) and event.attempts >= event.max_attempts:
+    if trigger in (Trigger.FAIL, Trigger.LEASE_END) and event.attempts >= event.attempt_limit:
         return Step(trigger, State.QUARANTINED, ATTEMPTS_EXHAUSTED)
     if has_passed(event.expires_at, now):
         return Step(trigger, State.EXPIRED, "expires_at")
@@ -287,6 +302,13 @@ def _find_ending(
         return Step(trigger, State.CANCELLED, SUPERSEDED)
     asks_too_often = trigger is Trigger.ASK and event.asks >= MAX_ASKS
     return Step(trigger, State.QUARANTINED, RELEASE_LOOP) if asks_too_often else None
+
+
+def forgive_failures(event: EventT) -> EventT:
+    """Return an event as it is after a new step or an answer. A running attempt becomes the first."""
+    attempts = min(event.attempts, 1 if event.state == State.CLAIMED else 0)
+    forgiven = event.forgiven_attempts + event.attempts - attempts
+    return replace(event, attempts=attempts, forgiven_attempts=forgiven, releases=0)
 
 
 def awaits_answer(event: EventRow) -> bool:

@@ -43,7 +43,7 @@ from blueprints.api_common.raw_json import RawJson
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.api_common.schemas import Problem, Status
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
-from restante.context import MAX_STEPS, PROGRESS_BYTES
+from restante.context import MAX_STEP_BYTES, MAX_STEPS, PROGRESS_BYTES
 from restante.errors import (
     InboxFull,
     InsufficientScope,
@@ -74,6 +74,7 @@ from restante.inbox.leasing.schemas import (
 )
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
+from restante.inbox.state.saved_questions import QuestionLabel
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace
@@ -105,6 +106,7 @@ Result = Annotated[
     fields.RawValue,
     WithJsonSchema({"description": "Any JSON value, which is stored byte for byte."}),
 ]
+StepName = Annotated[str, Field(min_length=1, max_length=100)]
 Progress = Annotated[
     fields.RawObject,
     _max_bytes(PROGRESS_BYTES),
@@ -164,6 +166,14 @@ class Question(AddressedPublication):
     project: fields.Slug | None = Field(
         None, description="The project's slug. Defaults to the released event's."
     )
+    name: StepName | None = Field(
+        None,
+        description="The name under which all later claims have the answer, in `answers`. Asking "
+        "under a name again replaces its answer.",
+    )
+    step: StepName | None = Field(
+        None, description="The name of the unfinished step that asks. The answer repeats it."
+    )
 
     def add_to(
         self, release: Settlement, call: ApiRequest, agent_ids: Mapping[str, bytes]
@@ -192,7 +202,9 @@ class Question(AddressedPublication):
                 ),  # `ask_and_wait` knows the event's project.
                 traceparent=trace,
             )
-        return Release(release.event_id, release.claim_generation, run=release.run, ask=ask)
+        label = QuestionLabel(self.name or "", self.recipients[0], self.step)
+        claim = release.event_id, release.claim_generation
+        return Release(*claim, run=release.run, ask=ask, label=label)
 
 
 class ReleaseRequest(LeaseRequest):
@@ -263,9 +275,7 @@ class RejectRequest(LeaseRequest):
 class FinishedStep(fields.RequestModel):
     """A finished step of the handler. The first result of a name stays, so a repeat is safe."""
 
-    name: str = Field(
-        min_length=1, max_length=100, description="The name under which later claims return it."
-    )
+    name: StepName = Field(description="The name under which later claims return it.")
     result: Result | None = Field(description="Any JSON value, including null.")
 
     def to_step(self) -> Step:
@@ -275,6 +285,8 @@ class FinishedStep(fields.RequestModel):
 
 class RenewRequest(LeaseRequest):
     """A request to extend a lease, and optionally to save progress or a finished step."""
+
+    max_raw_bytes: ClassVar[int] = MAX_STEP_BYTES
 
     lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,
@@ -288,8 +300,9 @@ class RenewRequest(LeaseRequest):
     )
     step: FinishedStep | None = Field(
         default=None,
-        description="A step to save for the event's later claims. The sender never receives it. An "
-        f"event can have {MAX_STEPS} steps, whose results together can be as large as a payload.",
+        description="A step to save for the event's later claims. The sender never receives it. A "
+        f"new step restarts the count of failed attempts. An event can have {MAX_STEPS:,} steps, "
+        f"and {MAX_STEP_BYTES // 2**20} MiB of results, questions and answers.",
     )
 
     def to_settlement(self, event_id: bytes) -> Renew:
@@ -391,10 +404,14 @@ class RenewResponse(ResponseModel):
     )
     superseded: bool = Field(description="Whether a newer event has the same `supersedes_key`.")
     deadline_passed: bool = Field(description="Whether the event's `expires_at` has passed.")
+    attempts: int | None = Field(None, description="Present with `step`: the event's new count.")
+    max_attempts: int | None = Field(None, description="Present with `step`: its new limit.")
 
 
 class SettleRequest(fields.RequestModel):
     """A batch of acks, releases, rejections and renewals. Each event may appear only once."""
+
+    max_raw_bytes: ClassVar[int] = MAX_STEP_BYTES
 
     ack: list[AckItem] | None = Field(default=None, description="The events to acknowledge.")
     release: list[ReleaseItem] | None = Field(default=None, description="The events to release.")
@@ -427,6 +444,8 @@ class SettleResult(ResponseModel):
     cancel_requested: bool | None = None
     superseded: bool | None = None
     deadline_passed: bool | None = None
+    attempts: int | None = None
+    max_attempts: int | None = None
 
 
 class SettleResponse(ResponseModel):
@@ -637,7 +656,7 @@ def reject_event(
         }
     },
     problems=(StaleClaim, PayloadTooLarge),
-    body_limit=BodyLimit.PAYLOAD,
+    body_limit=BodyLimit.STEP,
     grouped=True,
 )
 def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiResponse[RenewResponse]:

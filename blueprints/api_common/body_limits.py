@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
+from restante.context import MAX_STEP_BYTES
 from restante_server.config import Settings
 
 SMALL_BODY_BYTES = 64 * 1024
@@ -16,6 +17,8 @@ class BodyLimit(Enum):
     """No payload, result, post or memory value."""
     PAYLOAD = auto()
     """One payload, result, post or memory value."""
+    STEP = auto()
+    """The result of one step, whatever the payload limit is."""
     PAYLOAD_FORM = auto()
     """One payload in an HTML form, where URL encoding and CRLF line ends multiply its size."""
     BATCH = auto()
@@ -29,6 +32,8 @@ class BodyLimit(Enum):
             case BodyLimit.PAYLOAD:
                 wanted = SMALL_BODY_BYTES + settings.payload_limit_bytes
                 return min(wanted, settings.body_limit_bytes)
+            case BodyLimit.STEP:
+                return SMALL_BODY_BYTES + min(MAX_STEP_BYTES, settings.body_limit_bytes)
             case BodyLimit.PAYLOAD_FORM:
                 return SMALL_BODY_BYTES + 4 * settings.payload_limit_bytes
             case BodyLimit.BATCH:

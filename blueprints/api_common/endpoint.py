@@ -294,8 +294,10 @@ def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
     settings = app_state().settings
     call.raw_body = parsing.read_bytes(http_request, endpoint.body_limit.size(settings)) or b"{}"
     max_raw_bytes = None
-    if endpoint.body_limit is BodyLimit.BATCH:
-        max_raw_bytes = max(settings.payload_limit_bytes, MAX_VALUE_BYTES)
+    if endpoint.body_limit in (BodyLimit.BATCH, BodyLimit.STEP):
+        max_raw_bytes = max(
+            settings.payload_limit_bytes, getattr(body, "max_raw_bytes", MAX_VALUE_BYTES)
+        )
     call.body = parsing.read_body(call.raw_body, body, largest_raw=max_raw_bytes)
 
 

@@ -68,7 +68,7 @@ def read_object(
     Args:
         text: The request body.
         raw: The names of the fields, at any level of the envelope, that become `RawJson` or None.
-        largest_raw: For batches only: the size in bytes above which the caller rejects every raw
+        largest_raw: For large bodies: the size in bytes above which the caller rejects every raw
             field. The `RawJson.value` of an array or object may then have nothing but its `type`.
 
     Raises:

@@ -79,9 +79,12 @@ class Event(ResponseModel):
         "scheduled."
     )
     status: Status
-    attempts: int = Field(description="The number of attempts so far. A redrive resets the count.")
+    attempts: int = Field(
+        description="The number of attempts so far. A new step, an answer and a redrive restart the count."
+    )
     max_attempts: int = Field(
-        description="The number of failed attempts after which the event moves to quarantine."
+        description="The number of failed attempts after which the event moves to quarantine. It "
+        "falls as the event approaches 100 failed attempts in all."
     )
     ordering_sequence: int | None = Field(
         description="The event's position among the events with its ordering key, or null."
@@ -146,7 +149,7 @@ class LastError(ResponseModel):
 
 
 class Answer(ResponseModel):
-    """How an event's latest question has ended."""
+    """How one of an event's questions has ended."""
 
     event_id: str = Field(description="The ID of the question.")
     type: str = Field(description="Its event type.")
@@ -155,6 +158,20 @@ class Answer(ResponseModel):
     answered_by: AnsweredBy | None = Field(description="The person who answered, if one did.")
     question: dict[str, Any] | None = Field(description="Its payload. Null if it was erased.")
     redriven: bool = Field(description="Whether the event was redriven after this answer.")
+    quarantine_reason: str | None = Field(
+        default=None, description="Present if the question is quarantined, as in `last_error`."
+    )
+
+
+class NamedAnswer(Answer):
+    """How a question with a name has ended."""
+
+    redriven: bool = Field(
+        description="Whether the event was redriven after this answer, and has saved no later step "
+        "or question."
+    )
+    to: str = Field(description="The recipient's name or ID, as the question gave it.")
+    step: str | None = Field(default=None, description="Present if the question named a step.")
 
 
 class ClaimedEvent(Event):
@@ -176,7 +193,17 @@ class ClaimedEvent(Event):
         description="The results of the steps that renewals have saved, by name. Present if there "
         "are any.",
     )
-    answer: Answer | None = Field(default=None, description="Present if the event has asked.")
+    answers: dict[str, NamedAnswer] | None = Field(
+        default=None,
+        description="The answers to the questions that had a `name`. Present if there are any.",
+    )
+    answer: Answer | None = Field(
+        default=None, description="The latest answer. Present if the event has asked."
+    )
+    saved_generation: int | None = Field(
+        default=None,
+        description="The claim that last saved a step or asked a question. Present if one did.",
+    )
     ordering_gap: int | None = Field(
         default=None,
         description="The number of events just before this one in its ordering key that were "

@@ -29,7 +29,7 @@ from restante.questions.answering import Decision
 from restante.questions.payload import decode_string, parse_question
 
 Event = dict[str, Any]
-"""A claimed event as the API returns it. Its payload, progress, steps and answer are `orjson.Fragment`s."""
+"""A claimed event as the API returns it. What others wrote in it is an `orjson.Fragment`."""
 Fields = dict[str, Any]
 
 MAX_EARLIER_QUESTIONS = 50
@@ -40,7 +40,7 @@ _SELF_EXPLAINING = (Decision.ACCEPT, Decision.DECLINE)
 
 def parse_event(event: orjson.Fragment) -> Event:
     """Parse an event of an API response, but keep what others wrote byte for byte."""
-    return _parse_object(event, raw=("payload", "progress", "steps", "answer"))
+    return _parse_object(event, raw=("payload", "progress", "steps", "answer", "answers"))
 
 
 def format_lease(event: Event) -> str:

@@ -26,12 +26,13 @@ from restante.coordination.routing import (
 )
 from restante.errors import EventFinal, NotFound
 from restante.ids import Prefix, encode_id, new_id
+from restante.inbox.events.failures import LOOP_REASON
 from restante.inbox.events.lookup import (
     StoredRow,
     get_event,
 )
 from restante.inbox.events.publication import Publication, hash_key
-from restante.inbox.publishing.hops import LOOP_REASON, check_hops, load_parents
+from restante.inbox.publishing.hops import check_hops, load_parents
 from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, check_payload_type
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients

@@ -22,7 +22,7 @@ from restante.coordination.assignments import (
     send_end_report,
 )
 from restante.inbox.events import failures
-from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
+from restante.inbox.events.failures import LOOP_REASON, is_loop_rejection
 from restante.inbox.state import locks, transitions
 from restante.inbox.state.append import lock_inboxes
 from restante.inbox.state.reports import append_before_commit, build_server_event

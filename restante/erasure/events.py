@@ -23,7 +23,7 @@ from restante.coordination.assignments import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, lapses, lookup, timeline
+from restante.inbox.events import failures, lapses, lookup, steps, timeline
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
@@ -187,7 +187,7 @@ def _erase_content(
         values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
         statement = update(ScheduledEvent).where(ScheduledEvent.event_id == event_id)
     else:
-        values |= dict.fromkeys(("result", "progress", "step_log", "step_results"))
+        values |= dict.fromkeys(("result", "progress"))
         statement = (
             update(ArchivedEvent).where(ArchivedEvent.event_id == event_id)
             if event.table == "archived_event"
@@ -196,9 +196,8 @@ def _erase_content(
                 EventContent.sequence_number == event.sequence_number,
             )
         )
-    if event.table == "agent_inbox":
-        values |= {"question": None, "answer": None}
     session.execute(statement.values(values))
+    steps.erase_steps(session, event_id)
     for model in (KeptPayload, EventRun, CallbackResponse, EventCorrelation):
         session.execute(delete(model).filter_by(event_id=event_id))
     session.execute(

@@ -105,6 +105,11 @@ class InboxEvent(Model):
     It is the end of a delay that the handler chose, an answer, a redrive, a progress report or a
     finished step.
     """
+    steps: Mapped[int] = mapped_column(SmallInteger, server_default="0")
+    """The number of saved steps, and the sum of `size` over the event's rows of event_step."""
+    step_bytes: Mapped[int] = mapped_column(server_default="0")
+    forgiven_attempts: Mapped[int] = mapped_column(SmallInteger, server_default="0")
+    """The failed attempts since the last redrive that progress has removed from `attempts`."""
 
     __table_args__ = (
         CheckConstraint("state BETWEEN 1 AND 8", name="state"),
@@ -181,13 +186,34 @@ class EventContent(Model):
     """NULL once the event is completed."""
     result: Mapped[bytes | None] = mapped_column(Blob)
     progress: Mapped[bytes | None] = mapped_column(Blob)
+
+
+class EventStep(Model):
+    """A finished step of an event's handler, or a question that it asked (see events/steps.py)."""
+
+    __tablename__ = "restante_event_step"
+
+    event_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    name_hash: Mapped[bytes] = mapped_column(Hash, primary_key=True)
+    """The hash of the kind and the name, so a step and a question can have the same name."""
+    name: Mapped[str] = mapped_column(String(100))
+    number: Mapped[int] = mapped_column(SmallInteger)
+    """The number of steps that the event had once this row was saved."""
+    size: Mapped[int]
+    """The bytes that `question` and `result` count for."""
+    saved_at: Mapped[datetime]
+    generation: Mapped[int] = mapped_column(Number)
+    consumer: Mapped[str | None] = mapped_column(String(128))
+    question_id: Mapped[bytes | None] = mapped_column(Id)
+    """NULL for a step, like the next three columns."""
+    addressee: Mapped[str | None] = mapped_column(String(190))
+    """The recipient's name or ID, as the asker gave it."""
+    asked_in: Mapped[str | None] = mapped_column(String(100))
+    """The name of the step whose function asked."""
     question: Mapped[bytes | None] = mapped_column(Blob)
-    """The payload of the event's latest question, and its outcome as a JSON object."""
-    answer: Mapped[bytes | None] = mapped_column(Blob)
-    step_log: Mapped[bytes | None] = mapped_column(Blob)
-    """The names and times of the finished steps (see restante/inbox/events/steps.py)."""
-    step_results: Mapped[bytes | None] = mapped_column(Blob)
-    """Their results, which are deleted with the payload."""
+    """The question's payload."""
+    result: Mapped[bytes | None] = mapped_column(Blob)
+    """The step's result, or the question's outcome as a JSON object. NULL until it has one."""
 
 
 class ScheduledEvent(Model):
@@ -273,8 +299,6 @@ class ArchivedEvent(Model):
     """The id of the new event, if this one was published again."""
     type: Mapped[str] = mapped_column(String(320), server_default=text("''"))
     sender: Mapped[str] = mapped_column(String(320), server_default=text("''"))
-    step_log: Mapped[bytes | None] = mapped_column(Blob)
-    step_results: Mapped[bytes | None] = mapped_column(Blob)
 
     __table_args__ = (
         CheckConstraint("state BETWEEN 6 AND 8", name="state"),
@@ -286,9 +310,9 @@ class ArchivedEvent(Model):
 
 
 class KeptPayload(Model):
-    """The payload and step results of a completed event, in a project with keep_payload_seconds.
+    """The payload of a completed event, in a project with keep_payload_seconds.
 
-    Only members read them.
+    Only members read it. The results in event_step stay as long as this row.
     """
 
     __tablename__ = "restante_kept_payload"
@@ -297,7 +321,6 @@ class KeptPayload(Model):
     recipient_id: Mapped[bytes] = mapped_column(Id)
     payload: Mapped[bytes | None] = mapped_column(Blob)
     expires_at: Mapped[datetime]
-    step_results: Mapped[bytes | None] = mapped_column(Blob)
 
     __table_args__ = (
         # Finds rows to prune.

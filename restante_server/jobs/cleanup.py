@@ -11,6 +11,7 @@ from restante.bulk import remaining
 from restante.callbacks.registration.manage import prune_callbacks
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.coordination.rooms import prune_rooms
+from restante.inbox.events.kept_payloads import prune_kept_payloads
 from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.publishing import supersede
 from restante.models import auth, callbacks, inbox, members
@@ -35,7 +36,6 @@ from restante_server.jobs.base import Job, JobResult
 EXPIRY_COLUMNS = (
     (inbox.IdempotencyKey.expires_at, timedelta(0)),
     (inbox.PublicationKey.expires_at, timedelta(0)),
-    (inbox.KeptPayload.expires_at, timedelta(0)),
     # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
     (inbox.ClaimRecord.created_at, timedelta(days=2)),
     (auth.SignatureNonce.expires_at, timedelta(0)),
@@ -90,6 +90,7 @@ _DUE = DueQuery(
     *EVENT_RETENTION_COLUMNS,
     *_WITH_DEPENDENT_ROWS,
     BulkJob.finished_at,
+    inbox.KeptPayload.expires_at,
     inbox.LeaseLapse.report_at,
 )
 
@@ -113,6 +114,8 @@ def _delete_batches(job: Job, notifications: NotificationPruner) -> dict[str, in
         deleted.setdefault(name, 0)
         if column in ages and ages[column] >= kept:
             deleted[name] += job.database.run(partial(prune, column=column, max_age=kept))
+    has_expired = ages.get(inbox.KeptPayload.expires_at, timedelta.min) >= timedelta(0)
+    payloads = deleted["kept_payload"] = job.database.run(prune_kept_payloads) if has_expired else 0
     deleted["supersede_key"] = job.database.run(partial(supersede.prune, limit=BATCH_SIZE))
     deleted["refresh_family"] = job.database.run(prune_families)
     assignments = deleted["assignment"] = job.database.run(prune_assignments)
@@ -130,6 +133,7 @@ def _delete_batches(job: Job, notifications: NotificationPruner) -> dict[str, in
     deleted["node"] = job.database.run(prune_nodes)
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
+        or payloads > 0  # Large steps make their batch smaller.
         or assignments >= PRUNE_BATCH_SIZE
         or deleted["bulk_job"] >= remaining.PRUNE_BATCH_SIZE
         or tasks >= a2a_retention.BATCH_SIZE

@@ -71,7 +71,7 @@ def _prune_archive(job: Job, recipients: Sequence[bytes]) -> int:
     while recipients and total < MAX_PRUNED_PER_PASS:
         deleted = job.database.run(partial(prune_archive, recipient_ids=recipients))
         total += deleted
-        if deleted < BATCH_SIZE:
+        if not deleted:  # Events with many steps make a batch smaller.
             break
     return total
 

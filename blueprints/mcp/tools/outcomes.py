@@ -47,10 +47,10 @@ from blueprints.model_text.untrusted import Untrusted
 from restante.coordination.routing import list_peers
 from restante.errors import InsufficientScope, NotFound, OutcomeUnknown, Overloaded, RestanteError
 from restante.ids import Prefix, decode_id, parse_id
+from restante.inbox.events.failures import LOOP_REASON, is_loop_rejection
 from restante.inbox.events.json_text import embed_json
 from restante.inbox.leasing.dismiss import dismiss_report
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
-from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.publishing.provenance import WORK_ASSIGNMENT
 from restante.inbox.reading.questions import find_question_text
 from restante.models.accounts import PrincipalKind

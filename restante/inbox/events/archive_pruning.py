@@ -12,6 +12,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import context
+from restante.inbox.events import steps
 from restante.models.inbox import (
     ArchivedEvent,
     EventCopy,
@@ -19,6 +20,7 @@ from restante.models.inbox import (
     EventFailure,
     EventHistory,
     EventRun,
+    EventStep,
     KeptPayload,
     LeaseLapse,
 )
@@ -33,6 +35,7 @@ SIDE_TABLES = (
     EventCorrelation.__table__,
     EventCopy.__table__,
     EventRun.__table__,
+    EventStep.__table__,
     KeptPayload.__table__,
     Answer.__table__,
     LeaseLapse.__table__,
@@ -43,7 +46,7 @@ SIDE_TABLES = (
 def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
     """Delete one batch of old archived events of these inboxes, and return how many."""
     cutoff = database_now(session) - timedelta(seconds=context(session).limits.archive_seconds)
-    event_ids = session.scalars(
+    oldest = session.scalars(
         select(ArchivedEvent.event_id)
         .where(
             ArchivedEvent.recipient_id.in_(recipient_ids),
@@ -52,7 +55,7 @@ def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
         .order_by(ArchivedEvent.recipient_id, ArchivedEvent.archived_at)
         .limit(BATCH_SIZE)
     ).all()
-    if event_ids:
+    if event_ids := steps.fit_batch(session, oldest):
         # The event goes first. That waits for a transaction that is adding to its side tables.
         for table in (ArchivedEvent.__table__, *SIDE_TABLES):
             delete_rows(session, table, table.c.event_id.in_(sorted(event_ids)))

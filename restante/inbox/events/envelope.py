@@ -105,7 +105,7 @@ def build_event_fields(row: EventRow, envelope: bytes, state: State) -> dict[str
         "sequence_number": row.sequence_number or None,
         "status": STATUS_BY_STATE[state],
         "attempts": row.attempts,
-        "max_attempts": row.max_attempts,
+        "max_attempts": row.attempt_limit,
         "ordering_sequence": row.ordering_sequence,
         "available_at": format_timestamp(row.available_at),
         "not_before": format_timestamp(row.not_before) if state is State.DELAYED else None,

@@ -30,6 +30,7 @@ from restante.storage.clock import format_timestamp
 from restante.storage.lookups import load_tenant_ids
 from restante.storage.statements import BulkInsert, BulkUpdate
 
+LOOP_REASON = "loop"
 MAX_MESSAGE_LENGTH = 2_000
 MAX_CODE_LENGTH = 128
 MAX_TRACE_BYTES = 16 * 1024
@@ -76,6 +77,11 @@ def describe_release_loop(releases: int) -> Failure:
     """Return the failure of an event that was released too often."""
     message = f"The event was released {releases} times in a row."
     return Failure(RELEASE_LOOP, message, FailureOutcome.NONE)
+
+
+def is_loop_rejection(code: str | None, message: str | None) -> bool:
+    """Return whether an agent rejected an event because the loop limit stopped its own question."""
+    return code == "rejected" and (message or "").partition(":")[0] == LOOP_REASON
 
 
 def normalize_message(message: str) -> str:

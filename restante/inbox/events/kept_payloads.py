@@ -1,7 +1,7 @@
 """Keep the payloads of completed events for members, in projects with `keep_payload_seconds`.
 
-The payloads and the results of steps are copied to their own table, which no request of an agent
-reads. The cleanup job deletes them when they expire.
+The payloads are copied to their own table, which no request of an agent reads. The cleanup job
+deletes them when they expire, together with the results of their events' steps.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from sqlalchemy import bindparam, insert, select
 from sqlalchemy.orm import Session
 
+from restante.inbox.events import steps
 from restante.inbox.events.rows import IS_LISTED, join_content, select_by_pk
 from restante.lifecycle import EventRow
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload
@@ -21,7 +22,9 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.mysql.rendering import as_range
-from restante.storage.statements import CompiledStatement
+from restante.storage.prune import BATCH_SIZE
+from restante.storage.statements import BulkDelete, CompiledStatement
+from restante.storage.tenant_status import not_suspended
 
 
 def keep_payloads(
@@ -51,23 +54,29 @@ def load_kept_payloads(session: Session, event_ids: Sequence[bytes]) -> dict[byt
     return {row.event_id: row.payload for row in session.execute(query)}
 
 
-def load_kept_step_results(session: Session, event_id: bytes) -> bytes | None:
-    """Return a completed event's `step_results`, or None unless they are kept with its payload."""
-    query = select(KeptPayload.step_results).where(
-        KeptPayload.event_id == event_id, KeptPayload.expires_at > database_now(session)
+def prune_kept_payloads(session: Session) -> int:
+    """Delete one batch of expired payloads with the results of their steps. Return how many."""
+    expired = select(KeptPayload.event_id).where(
+        KeptPayload.expires_at < database_now(session), not_suspended(KeptPayload)
     )
-    return session.scalar(query)
+    batch = expired.order_by(KeptPayload.expires_at).limit(BATCH_SIZE)
+    event_ids = steps.fit_batch(
+        session, session.scalars(batch.with_for_update(skip_locked=True)).all()
+    )
+    _DELETE.defer(session, [(event_id,) for event_id in sorted(event_ids)])
+    steps.drop_results(session, event_ids)
+    return len(event_ids)
 
 
+_DELETE = BulkDelete(KeptPayload)
 _KEEP = CompiledStatement(
     insert(KeptPayload).from_select(
-        ["event_id", "recipient_id", "payload", "step_results", "expires_at"],
+        ["event_id", "recipient_id", "payload", "expires_at"],
         join_content(
             select_by_pk(
                 InboxEvent.event_id,
                 InboxEvent.recipient_id,
                 EventContent.payload,
-                EventContent.step_results,
                 bindparam("until", type_=Instant),
             )
         ).where(*IS_LISTED),

@@ -43,13 +43,9 @@ class RowWithResult(StoredRow):
 
 @dataclass(slots=True, eq=False)
 class RowWithPayload(RowWithResult):
-    """An event with all its content."""
+    """An event with its payload."""
 
     payload: bytes | None
-    question: bytes | None
-    answer: bytes | None
-    step_log: bytes | None
-    step_results: bytes | None
 
 
 RowT_co = TypeVar("RowT_co", bound=StoredRow, covariant=True)

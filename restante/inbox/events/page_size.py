@@ -16,15 +16,7 @@ T = TypeVar("T")
 ITEM_OVERHEAD_BYTES = 512
 """Allowance for the ids, times and field names that a response adds to each stored item."""
 
-CONTENT_COLUMNS = (
-    "payload",
-    "result",
-    "progress",
-    "question",
-    "answer",
-    "step_log",
-    "step_results",
-)
+CONTENT_COLUMNS = ("payload", "result", "progress")
 """The names of an event's large columns."""
 
 _FIRST_CHUNK = 32

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import orjson
@@ -27,11 +27,13 @@ class ClaimReport(NamedTuple):
     report: RunReport
 
 
-def save_runs(session: Session, runs: Sequence[ClaimReport]) -> None:
+def save_runs(session: Session, runs: Sequence[ClaimReport], *, running: Collection[bytes]) -> None:
     """Update the reports of locked events that are still claimed.
 
     Each run reports its own running totals, which are added to those of earlier runs. A field
     that a report leaves out keeps its value, except for `step` and `skipped`.
+
+    The requests of a run can overtake each other, so the totals of the `running` events never fall.
     """
     key, reporter = (
         EventRun.event_id,
@@ -58,6 +60,8 @@ def save_runs(session: Session, runs: Sequence[ClaimReport]) -> None:
         earlier = {name: base.get(name, 0) for name in _TOTALS}
         kept = {name: old[name] for name in old.keys() - {"step", "skipped"}}
         totals = {name: earlier[name] + report[name] for name in _TOTALS if name in report}
+        if event_id in running:
+            totals = {name: max(total, old.get(name, 0)) for name, total in totals.items()}
         merged = orjson.dumps({**kept, **report, **totals}).decode()
         earlier_text = orjson.dumps(earlier).decode()
         saved.append((event_id, row.recipient_id, row.claim_ref, generation, merged, earlier_text))

@@ -16,12 +16,13 @@ from sqlalchemy.orm import Session
 from restante.errors import RestanteError, move_pointers
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.failures import LOOP_REASON
 from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Publication
 from restante.inbox.leasing import fence
 from restante.inbox.leasing.settle import Release, SettleResult, settle_one
 from restante.inbox.publishing.publish import prepare_batch, write_batches
-from restante.inbox.state import retention, saved_questions, transitions
+from restante.inbox.state import locks, retention, saved_questions, transitions
 from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State, check_fence
 from restante.models.types import not_null
@@ -36,6 +37,9 @@ def ask_and_wait(
     session: Session, agent: Principal, release: Release, *, replay: bool = True
 ) -> SettleResult:
     """Publish `release.ask`, and keep the released event pending until that question has ended.
+
+    A question with a new name is not published if it equals the event's answered question without a
+    name. It takes that answer instead, so the event can be claimed again at once.
 
     Returns:
         The release's result. It has a `question_id` unless the event has ended instead, as after
@@ -57,14 +61,25 @@ def ask_and_wait(
     if deadline and deadline > question.available_at:  # The question ends with its asker.
         question.expires_at = min(deadline, not_null(question.expires_at))
     lock_inboxes(session, {agent.id, question.recipient_id})
-    release = replace(release, question_id=question.event_id)
-    result = settle_one(session, agent, release, replay=replay)
-    if result.get("question_id") == encode_id(Prefix.EVENT, question.event_id):
-        saved_questions.save_question(session, event.row, question.payload)
-        write_batches(session, [batch], lock_inboxes(session, [question.recipient_id]))
-        if question.quarantined:  # It has too many hops.
-            answer = saved_questions.Answer(question.envelope, State.QUARANTINED)
-            transitions.end_waits(session, {question.event_id: answer})
+    label, twin = release.label, None
+    if label.name and event.row.question_id:
+        twin = saved_questions.find_unnamed_twin(session, event.event_id, label.name, question)
+    question_id = not_null(twin.question_id) if twin else question.event_id
+    result = settle_one(session, agent, replace(release, question_id=question_id), replay=replay)
+    if result.get("question_id") != encode_id(Prefix.EVENT, question_id):
+        return result
+    (asker,) = locks.lock_rows(session, [event.row]).values()  # A step may have been saved since.
+    if twin:
+        saved_questions.name_question(session, asker, label, twin, now)
+        transitions.wake_askers(session, [asker])
+        return result
+    saved_questions.save_question(session, asker, label, question, now)
+    write_batches(session, [batch], lock_inboxes(session, [question.recipient_id]))
+    if question.quarantined:  # It has too many hops.
+        answer = saved_questions.Answer(
+            question.envelope, State.QUARANTINED, quarantine_reason=LOOP_REASON
+        )
+        transitions.end_waits(session, {question_id: answer})
     return result
 
 

@@ -17,14 +17,15 @@ from sqlalchemy.orm import Session
 from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.errors import CursorGone
 from restante.inbox.events import timeline
-from restante.inbox.events.page_size import ITEM_OVERHEAD_BYTES, fit_page, stored_size
+from restante.inbox.events.page_size import fit_page
 from restante.inbox.events.rows import is_listed
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.leasing import claim_id as claim_ids
 from restante.inbox.leasing.claim_order import ClaimQuery, lock_last, lock_matching, lock_next
 from restante.inbox.leasing.claimed_event import (
-    SAVED_COLUMNS,
     ClaimedContent,
+    estimate_size,
+    load_saved,
     serialize_claimed_event,
 )
 from restante.inbox.leasing.in_flight import summarize_for_claims
@@ -335,7 +336,7 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
             item.result.reason = "in_flight"
             continue
         wanted = trim_prefetched(_choose_events(session, inbox, item, now), item.request.limit)
-        item.events = _fit_page(session, inbox.agent_id, wanted)
+        item.events = fit_page(wanted, estimate_size)
         inbox.taken.update(item.events)
     # Concurrent claims have skipped the rest, so they must be told to try again. If all events
     # were held back, that would only repeat these claims, and the others poll after a second.
@@ -387,16 +388,6 @@ def _free_unused_claim_ids(session: Session, inbox: _Inbox) -> None:
         record_metric(session, EngineMetric.CLAIMED_NOTHING)
 
 
-def _fit_page(session: Session, agent_id: bytes, rows: Sequence[EventRow]) -> list[EventRow]:
-    """Return the first events that fit into one response."""
-    page = fit_page(rows, lambda row: row.payload_bytes)
-    # Only an event that was claimed before can have progress, steps or an answer.
-    if reclaimed := [row.sequence_number for row in page if row.first_claimed_at]:
-        sizes = dict(_SAVED_SIZES.rows(session, {"recipient": agent_id, "numbers": reclaimed}))
-        page = fit_page(page, lambda row: row.payload_bytes + (sizes.get(row.sequence_number) or 0))
-    return page
-
-
 def _grant_leases(session: Session, claims: Sequence[Claim], now: datetime) -> None:
     """Lease the events that the claims have taken, and record the claims' traces."""
     changes, traces = [], []
@@ -425,12 +416,14 @@ def _serialize_events(session: Session, claims: Sequence[Claim], now: datetime) 
         (content.recipient_id, content.sequence_number): content
         for content in _CONTENT.rows_merged(session, listed)
     }
+    saved = load_saved(session, [row for item in claims for row in item.events])
     for item in claims:
         lease_end = item.lease_end(now)
         item.result.events = [
             serialize_claimed_event(
                 row,
                 contents[row.recipient_id, row.sequence_number],
+                saved.get(row.event_id, ()),
                 generation=row.claim_generation + 1,
                 attempts=row.attempts + 1,
                 lease_end=lease_end,
@@ -467,8 +460,4 @@ def _complete_results(session: Session, inbox: _Inbox) -> None:
 _IS_LISTED = is_listed(EventContent.__table__)
 _CONTENT = CompiledStatement(
     select(*EventContent.__table__.c[ClaimedContent._fields]).where(*_IS_LISTED), ClaimedContent
-)
-_SAVED_BYTES = stored_size(*SAVED_COLUMNS) - ITEM_OVERHEAD_BYTES
-_SAVED_SIZES = CompiledStatement(
-    select(EventContent.sequence_number, _SAVED_BYTES).where(*_IS_LISTED)
 )

@@ -12,11 +12,11 @@ from sqlalchemy.orm import Session
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.events import indexes, lookup
 from restante.inbox.events.lookup import RowWithPayload
-from restante.inbox.events.page_size import fit_page, stored_size
-from restante.inbox.events.rows import INBOX_TABLES
-from restante.inbox.leasing.claimed_event import SAVED_COLUMNS, serialize_held_event
+from restante.inbox.events.page_size import fit_page
+from restante.inbox.events.rows import INBOX_TABLES, columns_of
+from restante.inbox.leasing.claimed_event import estimate_size, serialize_held_events
 from restante.inbox.leasing.fence import build_stale_claim, get_own_event
-from restante.lifecycle import check_fence
+from restante.lifecycle import EventRow, check_fence
 from restante.models.inbox import EventContent, InboxEvent, LeaseEntry
 from restante.models.types import AnySelect
 from restante.permissions.principal import CachedProject, Principal
@@ -53,7 +53,7 @@ def get_claim(session: Session, agent: Principal, event_id: bytes, generation: i
     row, now = event.row, database_now(session)
     if reason := check_fence(row, generation, now):
         return FoundClaim(row.envelope, build_stale_claim(session, row, generation, reason))
-    return FoundClaim(serialize_held_event(row, now), None)
+    return FoundClaim(serialize_held_events(session, [row], now)[0], None)
 
 
 def claimed_by(consumer: str) -> ColumnElement[bool]:
@@ -115,10 +115,9 @@ def list_live_claims(
     rank, number = InboxEvent.rank, InboxEvent.sequence_number
     if (after := pagination.decode(session, list_key, token)) is not None:
         live = live.where(is_after((rank, number), after))
-    size = stored_size(EventContent.envelope, *SAVED_COLUMNS)
-    sizes = live.with_only_columns(rank, number, InboxEvent.payload_bytes, size)
-    rows = session.execute(sizes.limit(limit + 1)).all()
-    fitting = fit_page(rows[:limit], lambda row: row.payload_bytes + row.size)
+    without_content = live.with_only_columns(*columns_of(EventRow, InboxEvent.__table__))
+    rows = [EventRow(*row) for row in session.execute(without_content.limit(limit + 1))]
+    fitting = fit_page(rows[:limit], estimate_size)
     page, next_token = pagination.paginate(
         session, list_key, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
     )
@@ -142,7 +141,8 @@ def _select_live(
 
 
 def _load(session: Session, statement: AnySelect, now: datetime) -> list[bytes]:
-    return [serialize_held_event(RowWithPayload(*row), now) for row in session.execute(statement)]
+    rows = [RowWithPayload(*row) for row in session.execute(statement)]
+    return serialize_held_events(session, rows, now)
 
 
 _COLUMNS = lookup.stored_columns(RowWithPayload, *INBOX_TABLES)

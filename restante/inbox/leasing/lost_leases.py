@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import func, select
+from sqlalchemy import case, func, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import indexes
 from restante.inbox.events.rows import IS_LISTED, select_by_pk
 from restante.inbox.leasing.claim_order import Peek, build_peek
 from restante.inbox.leasing.live_claims import claimed_by
-from restante.lifecycle import EventRow
+from restante.lifecycle import MAX_FAILED_ATTEMPTS, EventRow
 from restante.models.inbox import InboxEvent, LeaseEntry, LeaseLapse
 
 
@@ -83,7 +83,7 @@ def list_lost(session: Session, pending: Sequence[EventRow]) -> set[EventRow]:
 
 def _count_attempts_left(pending: EventRow) -> int:
     """Return how many attempts an event has after its next one."""
-    return max(pending.max_attempts - pending.attempts - 1, 0)
+    return max(pending.attempt_limit - pending.attempts - 1, 0)
 
 
 def _load_attempts_left(session: Session, recipient_id: bytes, consumer: str) -> set[int]:
@@ -105,7 +105,11 @@ _HAS_LOST_LEASE = (
     .scalar_subquery()
     > 0
 )
-_ATTEMPTS_LEFT = InboxEvent.max_attempts - InboxEvent.attempts
+_UNFORGIVEN = MAX_FAILED_ATTEMPTS - InboxEvent.forgiven_attempts
+_ATTEMPT_LIMIT = case(
+    (InboxEvent.max_attempts < _UNFORGIVEN, InboxEvent.max_attempts), else_=_UNFORGIVEN
+)
+_ATTEMPTS_LEFT = _ATTEMPT_LIMIT - InboxEvent.attempts
 _LIST_LOST = select_by_pk(InboxEvent.sequence_number).where(*IS_LISTED, _HAS_LOST_LEASE)
 _IS_NOT_LOST = (InboxEvent.attempts == 0) | ~_HAS_LOST_LEASE
 _PEEK_NOT_LOST = build_peek(_IS_NOT_LOST)

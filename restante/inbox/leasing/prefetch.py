@@ -22,7 +22,7 @@ def _is_at_risk(row: EventRow) -> bool:
     A crash costs an attempt for every event that a worker holds, even if it has not started or is
     only waiting for its ack to be sent. That must happen at most once, and never quarantine it.
     """
-    return row.attempts > 0 or row.max_attempts == 1
+    return row.attempts > 0 or row.attempt_limit == 1
 
 
 def _can_wait(row: EventRow) -> bool:

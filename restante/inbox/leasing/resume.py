@@ -20,13 +20,13 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.inbox.events import failures, indexes, lapses, lookup, rows, timeline
+from restante.inbox.events import failures, indexes, lapses, lookup, rows, steps, timeline
 from restante.inbox.events.lapses import Lapse
 from restante.inbox.events.lookup import RowWithPayload
 from restante.inbox.events.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import ClaimId
-from restante.inbox.leasing.claimed_event import serialize_held_event
+from restante.inbox.leasing.claimed_event import serialize_held_events
 from restante.inbox.leasing.live_claims import load_live_events
 from restante.inbox.leasing.lost_leases import select_compatible
 from restante.inbox.reading.questions import find_asker
@@ -192,7 +192,7 @@ def _load_if_held(session: Session, claim: Claim, event_id: bytes) -> list[bytes
     """Return a list with the event as JSON if the claim holds its live lease, or an empty list."""
     row, now = lookup.get_event(session, event_id, RowWithPayload).row, database_now(session)
     is_held = row.claim_ref == claim.id.ref and effective_state(row, now) is State.CLAIMED
-    return [serialize_held_event(row, now)] if is_held else []
+    return serialize_held_events(session, [row] if is_held else [], now)
 
 
 def _resume(
@@ -254,7 +254,7 @@ def _locate_events(session: Session, claim: Claim, event_ids: Collection[bytes])
 
 def _has_last_attempt(events: Iterable[EventRow]) -> bool:
     """Return whether one of the events is in quarantine, or would be after a lapse."""
-    return any(e.state == State.QUARANTINED or e.attempts >= e.max_attempts for e in events)
+    return any(e.state == State.QUARANTINED or e.attempts >= e.attempt_limit for e in events)
 
 
 def _end_due_leases(session: Session, claim: Claim, locked: LockedEvents) -> None:
@@ -333,7 +333,7 @@ def _undo_lapse(
 ) -> None:
     """Return a lapse's attempt, and make the change that lets its event go on, if there is one."""
     row = locked.rows[lapse.event_id]
-    transitions.return_attempt(session, row)
+    transitions.return_attempt(session, row, was_forgiven=_was_forgiven(session, row, lapse))
     if change is not None:
         was_reported = row.state == State.QUARANTINED and not lapses.mark_reported(
             session, row.event_id
@@ -349,10 +349,19 @@ def _undo_lapse(
     _write_timeline(session, claim, lapse, change, now)
 
 
+def _was_forgiven(session: Session, row: LockedEvent, lapse: Lapse) -> bool:
+    """Return whether later progress has already taken a lapse out of the event's `attempts`."""
+    return row.forgiven_attempts > 0 and steps.has_progress_since(
+        session, row.event_id, lapse.generation
+    )
+
+
 def _can_go_on(session: Session, row: LockedEvent, lapse: Lapse, keys: ordering.LockedKeys) -> bool:
     """Return whether only the lapse holds an event back, by its retry delay or its used attempt."""
     if row.state != State.QUARANTINED:
         return row.claim_generation == lapse.generation
+    if _was_forgiven(session, row, lapse):
+        return False
     last = failures.load_last_failure(session, row.event_id)
     if not_null(last.error)["quarantine_reason"] != ATTEMPTS_EXHAUSTED or last.superseded_by:
         return False

@@ -31,6 +31,7 @@ from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.live_claims import claimed_by
 from restante.inbox.state import ordering, outages, timers, transitions
 from restante.inbox.state.locks import LockedEvents
+from restante.inbox.state.saved_questions import QuestionLabel
 from restante.inbox.state.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
 from restante.lifecycle import (
@@ -74,6 +75,7 @@ class Release:
 
     `ask` is a question for one recipient, and excludes both and the delay. An empty project stands
     for the event's. Pass such a release to `ask.ask_and_wait`, which sets `question_id`.
+    Later claims find the answer by its `label`.
 
     `consumer_exited` lets `restore.restore_lease` undo the release.
 
@@ -89,6 +91,7 @@ class Release:
     outage: str | None = None
     run: RunReport | None = None
     ask: Publication | None = None
+    label: QuestionLabel = QuestionLabel()  # noqa: RUF009 - it is immutable
     question_id: bytes | None = None
     consumer_exited: bool = False
     outage_error: Failure | None = None
@@ -114,8 +117,8 @@ class Reject:
 class Renew:
     """A request to extend a lease. `progress` is the text of a JSON object to save with the event.
 
-    `step` is saved unless the event has a step of that name. With a step but without `lease_seconds`,
-    the lease's end stays as it is.
+    `step` is saved unless the event has a step of that name. A new step forgives the event's earlier
+    failures. With a step but without `lease_seconds`, the lease's end stays as it is.
     """
 
     event_id: bytes
@@ -161,6 +164,8 @@ class SettleResult(TypedDict, total=False):
     cancel_requested: bool
     superseded: bool
     deadline_passed: bool
+    attempts: int
+    max_attempts: int
 
 
 SettleOutcome = SettleResult | RestanteError
@@ -288,6 +293,9 @@ def _settle_batch(
                 )
             )
             outcome = _describe_renewal(renewals[-1], now)
+            if settlement.step:
+                after = lifecycle.forgive_failures(row) if step else row
+                outcome |= {"attempts": after.attempts, "max_attempts": after.attempt_limit}
             if isinstance(settlement, Abandon):
                 _abandon(session, settlement, row, now)
         else:
@@ -300,7 +308,7 @@ def _settle_batch(
     if renewals:
         _write_renewals(session, renewals, now)
     if runs:
-        save_runs(session, runs)
+        save_runs(session, runs, running={renewal.row.event_id for renewal in renewals})
     keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)
     return settled
 
@@ -438,11 +446,10 @@ def _check_content(
         return None, result_size_error(session, settlement)
     if isinstance(settlement, Release):
         return None, delay_error(session, settlement.delay_seconds, "/delay_seconds")
-    if isinstance(settlement, Renew) and (step := settlement.step):
-        sizes = steps.load_sizes(session, row)
-        if step.name not in sizes:
-            return step, steps.find_limit_error(session, step, sizes)
-    return None, None
+    step = settlement.step if isinstance(settlement, Renew) else None
+    if step is None or steps.is_saved(session, row, step.name):
+        return None, None
+    return step, steps.find_limit_error(row, step)
 
 
 def result_size_error(
@@ -494,7 +501,7 @@ def _write_renewals(session: Session, renewals: Sequence[_Renewal], now: datetim
     indexes.move_entries(session, [(r.row, r.row.state, r.lease_end) for r in moved])
     reported = [renewal for renewal in renewals if renewal.progress is not None]
     _SAVE_PROGRESS.defer(session, [(rows.primary_key(r.row), (r.progress,)) for r in reported])
-    steps.save_steps(session, [(r.row, r.new_step) for r in renewals if r.new_step], now)
+    transitions.record_steps(session, [(r.row, r.new_step) for r in renewals if r.new_step], now)
 
 
 def _describe_renewal(renewal: _Renewal, now: datetime) -> SettleResult:

@@ -16,7 +16,7 @@ from sqlalchemy import bindparam, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id
-from restante.inbox.events.failures import Failure, FailureOutcome
+from restante.inbox.events.failures import LOOP_REASON, Failure, FailureOutcome
 from restante.inbox.events.publication import NewEvent, Publication, hash_key
 from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, load_conversations
@@ -24,8 +24,6 @@ from restante.models.accounts import PrincipalKind
 from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent, ScheduledEvent
 from restante.permissions.principal import CachedProject, Principal
 from restante.storage.statements import CompiledStatement
-
-LOOP_REASON = "loop"
 
 
 class ParentRow(NamedTuple):
@@ -125,11 +123,6 @@ def check_hops(
         "be answering each other without end. A console member can redrive or discard the event.",
         FailureOutcome.NONE,
     )
-
-
-def is_loop_rejection(code: str | None, message: str | None) -> bool:
-    """Return whether an agent rejected an event because the loop limit stopped its own question."""
-    return code == "rejected" and (message or "").partition(":")[0] == LOOP_REASON
 
 
 def _find_cause_id(publication: Publication) -> bytes | None:

@@ -22,6 +22,7 @@ from sqlalchemy.orm import Session
 from restante.errors import RestanteError
 from restante.inbox.events import failures
 from restante.inbox.events.envelope import read_type_and_sender
+from restante.inbox.events.failures import LOOP_REASON
 from restante.inbox.events.publication import (
     SCHEDULED_FIELDS,
     NewEvent,
@@ -30,7 +31,6 @@ from restante.inbox.events.publication import (
     serialize_published,
 )
 from restante.inbox.publishing import idempotency, prepare, supersede
-from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.idempotency import KeyedResult, RequestKey, StoredResults
 from restante.inbox.publishing.recipients import (
     Recipients,

@@ -168,14 +168,14 @@ def _is_repeated(older: LockedEvent, new_facts: str | None) -> bool:
 
 
 def _has_progress(session: Session, event: LockedEvent, now: datetime) -> bool:
-    """Return whether an event, or a question that it depends on, is running or has an answer."""
+    """Return whether an event, or a question that it depends on, is running or has saved work."""
     while (state := effective_state(event, now)) not in FINAL_STATES:
         is_unsettled = (
             event.state == State.CLAIMED or event.claim_ended_by == ClaimEnd.LEASE_EXPIRED
         )
         may_be_asleep = event.resumable and is_unsettled
-        has_earlier_answer = event.asks > 1
-        if state is State.CLAIMED or may_be_asleep or has_earlier_answer:
+        has_saved_work = event.steps > 0 or event.asks > 1
+        if state is State.CLAIMED or may_be_asleep or has_saved_work:
             return True
         if event.question_id is None:
             return False

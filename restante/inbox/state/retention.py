@@ -16,7 +16,7 @@ from sqlalchemy import Row, Select, bindparam, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox.events import indexes, page_size
+from restante.inbox.events import indexes, page_size, steps
 from restante.inbox.events.rows import select_by_pk
 from restante.inbox.state import locks, ordering, transitions
 from restante.inbox.state.append import lock_inboxes
@@ -229,12 +229,14 @@ def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Select[int
 def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]) -> int:
     """Return how many of these events, from the first, have at most one page of content."""
     content = EventContent
-    sizes = select(
-        content.sequence_number,
-        page_size.stored_size(*(getattr(content, name) for name in page_size.CONTENT_COLUMNS)),
-    ).where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
+    size = page_size.stored_size(*(getattr(content, name) for name in page_size.CONTENT_COLUMNS))
+    sizes = (
+        select(content.sequence_number, size, InboxEvent.step_bytes)
+        .join_from(InboxEvent, content, indexes.is_event_of(content.__table__))
+        .where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
+    )
     rows = page_size.iter_sizes(session, sizes, content.sequence_number, len(numbers))
-    return max(1, len(page_size.fit_page(rows, lambda row: row.size)))
+    return max(1, len(page_size.fit_page(rows, lambda row: row.size + row.step_bytes)))
 
 
 def _keeps_pending_events(session: Session, recipient_id: bytes, resumed_after: datetime) -> bool:
@@ -267,8 +269,6 @@ def _move_to_archive(
             EventContent.payload,
             EventContent.result,
             EventContent.progress,
-            EventContent.step_log,
-            EventContent.step_results,
         )
         .join(EventContent, indexes.is_event_of(EventContent.__table__))
         .where(
@@ -285,6 +285,8 @@ def _move_to_archive(
         ],
     )
     indexes.delete_entries(session, rows)
+    without_payload = [row for row in rows if row.sequence_number not in unsettled]
+    steps.drop_results(session, [row.event_id for row in without_payload if row.step_bytes])
     for table in (EventContent.__table__, InboxEvent.__table__):
         in_inbox = table.c.recipient_id == recipient_id
         delete_rows(session, table, in_inbox, table.c.sequence_number.in_(numbers))
@@ -294,9 +296,7 @@ def _build_archive_row(
     row: Row[*tuple[Any, ...]], now: datetime, *, expired_by_retention: bool = False
 ) -> dict[str, Any]:
     values = _NEVER_CLAIMED | row._asdict() | {"archived_at": now}
-    values |= (
-        {"reason": REASON} if expired_by_retention else {"payload": None, "step_results": None}
-    )
+    values |= {"reason": REASON} if expired_by_retention else {"payload": None}
     return {column.name: values.get(column.name) for column in ArchivedEvent.__table__.c}
 
 

@@ -30,7 +30,7 @@ from sqlalchemy.orm import Session
 from restante import lifecycle
 from restante.context import context
 from restante.ids import read_id_time
-from restante.inbox.events import failures, indexes, lapses, rows, timeline
+from restante.inbox.events import failures, indexes, lapses, rows, steps, timeline
 from restante.inbox.events.answered_by import AnsweredBy
 from restante.inbox.events.envelope import EventOptions
 from restante.inbox.events.failures import Failure, FailureOutcome
@@ -235,9 +235,24 @@ def release_keys(
     return len(acked)
 
 
-def return_attempt(session: Session, row: LockedEvent) -> None:
+def return_attempt(session: Session, row: LockedEvent, *, was_forgiven: bool) -> None:
     """Give a locked event one attempt back, in any state."""
-    _SET_ATTEMPTS.defer(session, [(rows.primary_key(row), (row.attempts - 1,))])
+    attempts, forgiven = row.attempts, row.forgiven_attempts
+    counts = (attempts, max(forgiven - 1, 0)) if was_forgiven else (max(attempts - 1, 0), forgiven)
+    _SET_ATTEMPTS.defer(session, [(rows.primary_key(row), counts)])
+
+
+def record_steps(
+    session: Session, new_steps: Sequence[tuple[EventRow, steps.Step]], now: datetime
+) -> None:
+    """Save one new step for each of these claimed and locked events, and forgive their failures."""
+    steps.save_steps(session, new_steps, now)
+    values = []
+    for row, step in new_steps:
+        after = lifecycle.forgive_failures(row)
+        counts = (after.attempts, after.forgiven_attempts, after.releases, len(step.result))
+        values.append((rows.primary_key(row), counts))
+    _COUNT_STEP.defer(session, values)
 
 
 def request_cancel(
@@ -256,12 +271,19 @@ def request_cancel(
 def end_waits(session: Session, answers: Mapping[bytes, Answer]) -> None:
     """Give the outcomes of questions, by id, to their askers. Make those claimable that still wait.
 
-    A question ends again after a quarantine. The new outcome then replaces the earlier one.
+    A question ends again after a quarantine. The new outcome then replaces the earlier one, unless
+    that is final (see `saved_questions`).
     """
     envelopes = {question_id: answer.envelope for question_id, answer in answers.items()}
-    locked, now = saved_questions.lock_askers(session, envelopes), database_now(session)
+    locked = saved_questions.lock_askers(session, envelopes)
     askers = [asker for asker in locked if asker.state not in FINAL_STATES]
     saved_questions.save_answers(session, askers, answers)
+    wake_askers(session, askers)
+
+
+def wake_askers(session: Session, askers: Sequence[LockedEvent]) -> None:
+    """Make those of these locked events claimable that wait for an answer."""
+    now = database_now(session)
     decided = [decide(asker, Trigger.ANSWER, now) for asker in askers]
     # An expired asker is left to its timer.
     change_states(session, [c for c in decided if c and c.trigger is Trigger.ANSWER], {}, now)
@@ -277,6 +299,8 @@ def reopen_waits(session: Session, redriven: LockedEvent) -> None:
         if any(question.state not in ENDED_STATES for question in questions):
             askers += locks.lock_rows(session, [redriven]).values()
     for asker in askers:
+        if saved_questions.has_final_outcome(session, asker):
+            continue
         now = database_now(session)
         change = decide(asker, Trigger.REOPEN, now)
         if change and change.trigger is Trigger.REOPEN:  # An expired asker is left to its timer.
@@ -304,7 +328,7 @@ def inform_followers(session: Session) -> None:
         ended = _in_state(changes, *ENDED_STATES)
         _cancel_questions(session, [c for c in ended if lifecycle.awaits_answer(c.row)])
         answers = {
-            row.event_id: Answer(row.envelope, c.state, c.result, c.answered_by)
+            row.event_id: _build_answer(c, row)
             for c in ended
             if _has_asker(row := not_null(c.row_with_content)) and not c.is_reported_later
         }
@@ -312,6 +336,13 @@ def inform_followers(session: Session) -> None:
             end_waits(session, answers)
         for follower in context(session).followers:
             follower(session, changes)
+
+
+def _build_answer(change: Change, question: LockedEvent) -> Answer:
+    reason, failure = change.reason if change.state is State.QUARANTINED else None, change.failure
+    if reason and failure and failures.is_loop_rejection(failure.code, failure.message):
+        reason = failures.LOOP_REASON
+    return Answer(question.envelope, change.state, change.result, change.answered_by, reason)
 
 
 def _has_asker(row: LockedEvent) -> bool:
@@ -352,6 +383,7 @@ class _UnsettledColumns(NamedTuple):
     waiting_since: datetime | None
     expires_at: datetime | None
     attempts: int
+    forgiven_attempts: int
     releases: int
     claim_ended_by: int
     redriven: bool
@@ -373,7 +405,8 @@ def _write_rows(session: Session, changes: Sequence[Change], now: datetime) -> N
 
 
 def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
-    row, trigger = change.row, change.trigger
+    trigger = change.trigger
+    row = lifecycle.forgive_failures(change.row) if trigger is Trigger.ANSWER else change.row
     columns = _UnsettledColumns(
         state=change.state,
         due_at=change.due_at,
@@ -381,6 +414,7 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
         waiting_since=_find_waiting_since(change, now),
         expires_at=row.expires_at,
         attempts=row.attempts,
+        forgiven_attempts=row.forgiven_attempts,
         releases=row.releases,
         claim_ended_by=_CLAIM_ENDS.get(trigger, row.claim_ended_by),
         redriven=row.redriven,
@@ -390,9 +424,8 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     )
     if trigger is Trigger.REDRIVE:
         expires_at = None if lifecycle.has_passed(row.expires_at, now) else row.expires_at
-        return columns._replace(
-            expires_at=expires_at, attempts=0, releases=0, asks=0, redriven=True, superseded=False
-        )
+        columns = columns._replace(attempts=0, forgiven_attempts=0, releases=0, asks=0)
+        return columns._replace(expires_at=expires_at, redriven=True, superseded=False)
     if change.failure is not None and not change.is_outage:
         return columns._replace(releases=0)
     earlier_attempts = max(row.attempts - 1, 0)  # An abandoned claim may have returned its attempt.
@@ -424,6 +457,7 @@ def _replace_payloads(session: Session, changes: Sequence[Change]) -> None:
     """Drop the payloads and step results of completed events, and store their results."""
     completed = _in_state(changes, State.COMPLETED)
     _SAVE_RESULT.defer(session, [(rows.primary_key(c.row), (c.result,)) for c in completed])
+    steps.drop_results(session, [c.row.event_id for c in completed if steps.has_rows(c.row)])
 
 
 class _HeadColumns(NamedTuple):
@@ -697,7 +731,7 @@ _ASKER_ENDINGS = {
 _ASKED_TOO_OFTEN = Failure(
     lifecycle.RELEASE_LOOP,
     f"The event has asked {lifecycle.MAX_ASKS} questions, which is the limit. Check that its "
-    "handler reads the answer.",
+    "handler uses each answer, or split the work into several events.",
     FailureOutcome.NONE,
 )
 _FAILURE_CAUSES = {
@@ -746,10 +780,17 @@ _UPDATES: dict[type, BulkUpdate] = {
     _UnsettledColumns: BulkUpdate(InboxEvent, *_UnsettledColumns._fields, **_NO_LEASE),
     _HeadColumns: BulkUpdate(InboxEvent, *_HeadColumns._fields),
 }
-_SAVE_RESULT = BulkUpdate(
-    EventContent, "result", clears=("payload", "step_results"), question=None, answer=None
+_SAVE_RESULT = BulkUpdate(EventContent, "result", clears=("payload",))
+_SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts", "forgiven_attempts")
+_COUNT_STEP = BulkUpdate(
+    InboxEvent,
+    "attempts",
+    "forgiven_attempts",
+    "releases",
+    inputs=("added",),
+    steps=InboxEvent.steps + 1,
+    step_bytes=InboxEvent.step_bytes + bindparam("added"),
 )
-_SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts")
 _REQUEST_CANCEL = BulkUpdate(InboxEvent, cancel_requested=True)
 _CANCEL_SCHEDULED = BulkUpdate(
     ScheduledEvent, "finished_at", state=State.CANCELLED.value, due_at=None

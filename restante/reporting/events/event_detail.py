@@ -25,7 +25,7 @@ from restante.inbox.events import failures, kept_payloads, lookup, steps, timeli
 from restante.inbox.events.answered_by import AnsweredBy, load_answered_by
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, RowWithResult, StoredRow
 from restante.inbox.publishing.follow_ups import get_conversation_id
-from restante.inbox.state import retention
+from restante.inbox.state import retention, saved_questions
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
 from restante.models.sources import Scheme
@@ -61,6 +61,7 @@ class EventDetail(EventSummary):
         conversation_id: The `correlation_id` of the conversation page that shows the event.
         timeline: The event's history, as the API represents it.
         finished_steps: The handler's saved steps, oldest first. Any redaction rule withholds the names.
+        question_names: The names of its questions by public id, unless a redaction rule applies.
     """
 
     envelope: Mapping[str, Any]
@@ -93,6 +94,7 @@ class EventDetail(EventSummary):
     conversation_id: str
     timeline: list[dict[str, Any]]
     finished_steps: list[steps.FinishedStep]
+    question_names: Mapping[str, str]
 
 
 def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventDetail:
@@ -109,9 +111,11 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
     copy_id, envelope = row.republished_as, orjson.loads(row.envelope)
     entries = timeline.load_timeline(session, found.event_id)
     referring = [entry for entry in entries if "reference" in entry]
-    finished_steps = steps.parse_log(row.step_log)
-    if (referring or finished_steps) and load_redacted_paths(session, admin):
-        finished_steps = [step._replace(name=None) for step in finished_steps]
+    may_have_steps = steps.has_rows(row) or found.table == "archived_event"
+    finished_steps = steps.load_log(session, found.event_id) if may_have_steps else []
+    question_names = saved_questions.load_names(session, found.event_id) if may_have_steps else {}
+    if (referring or finished_steps or question_names) and load_redacted_paths(session, admin):
+        finished_steps, question_names = [step._replace(name=None) for step in finished_steps], {}
         for entry in referring:
             entry["reference"] = "[redacted]"
     outcome = select(failures.OVERALL_OUTCOME).where(EventFailure.event_id == found.event_id)
@@ -119,7 +123,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         **asdict(summary),
         envelope=envelope,
         conversation_id=get_conversation_id(session, found.event_id, envelope),
-        max_attempts=row.max_attempts,
+        max_attempts=row.attempt_limit,
         consumer=row.consumer if is_claimed else None,
         available_at=row.available_at,
         not_before=row.not_before,
@@ -147,6 +151,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         answered_by=load_answered_by(session, found.event_id),
         timeline=entries,
         finished_steps=finished_steps,
+        question_names=question_names,
     )
 
 
@@ -159,6 +164,7 @@ class VisibleContent:
         rules: The redaction rules that apply to the reader.
         trace: The stack trace of the last error. Only `read_content` sets it.
         step_results: A JSON object of the results of steps by name. Only `read_content` sets it.
+        answers: The same for the answers to questions that have a name.
     """
 
     payload: RedactedJson | None
@@ -167,6 +173,7 @@ class VisibleContent:
     rules: tuple[str, ...] = ()
     trace: str | None = None
     step_results: bytes | None = None
+    answers: bytes | None = None
 
 
 def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -> VisibleContent:
@@ -184,10 +191,16 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
     trace = _load_trace(session, found)
     stored = (trace, found.row.result, found.row.progress)
     _audit_read(session, admin, found, content.payload or next(filter(None, stored), None))
-    return (
-        content
-        if content.rules
-        else replace(content, trace=trace, step_results=_load_step_results(session, found))
+    if content.rules:
+        return content
+    # A kept payload can have expired before the cleanup job has deleted it and the results.
+    saved = steps.load_rows(session, [found.event_id] if content.payload else [])[found.event_id]
+    answers = saved_questions.describe_named(found.row, saved)
+    return replace(
+        content,
+        trace=trace,
+        step_results=steps.format_results(saved),
+        answers=orjson.dumps(answers) if answers else None,
     )
 
 
@@ -268,13 +281,6 @@ def _load_payload(session: Session, found: LocatedEvent[RowWithPayload]) -> byte
         return kept_payloads.load_kept_payload(session, found.event_id)
     # A scheduled event's row must have a payload, so erasing leaves a JSON null.
     return None if found.row.payload == b"null" else found.row.payload
-
-
-def _load_step_results(session: Session, found: LocatedEvent[RowWithPayload]) -> bytes | None:
-    """Return the results of an event's steps as a JSON object. They last as long as its payload."""
-    if found.state is State.COMPLETED and found.row.step_log:
-        return steps.format_results(kept_payloads.load_kept_step_results(session, found.event_id))
-    return steps.format_results(found.row.step_results)
 
 
 def _load_trace(session: Session, found: LocatedEvent[StoredRow]) -> str | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from base64 import b64encode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -22,6 +23,8 @@ MIN_SAVED_BYTES = 16_000
 A smaller saving does not pay for the two extra SET statements.
 """
 
+_MAX_HEX_BYTES = 1024 * 1024
+"""Larger values are sent in Base64. In hexadecimal, 8 MiB would exceed MariaDB's default packet."""
 _MAX_BYTES_WITHOUT_DEDUPLICATION = 256 * 1024
 _PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
 
@@ -199,7 +202,7 @@ def _extract_variables(columns: list[str | list[str]], row_count: int) -> dict[s
         if (
             isinstance(column, str)
             and (row_count - 1) * len(column) > MIN_SAVED_BYTES
-            and column[0] == "X"
+            and column.startswith(("X'", "FROM_BASE64("))
         ):
             columns[index] = name = f"@restante_{index}"
             variables[name] = column
@@ -224,7 +227,8 @@ def literal(value: Any) -> str:
     if value is None:
         return "NULL"
     if kind is bytes:
-        return f"X'{value.hex()}'"
+        is_large = len(value) > _MAX_HEX_BYTES
+        return f"FROM_BASE64('{b64encode(value).decode()}')" if is_large else f"X'{value.hex()}'"
     if kind is datetime:
         return f"'{value}'"
     if kind is list:

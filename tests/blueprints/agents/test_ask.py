@@ -359,9 +359,9 @@ def test_turn_asks_together_with_its_other_parts(alice: Caller, bob: Caller, ci:
 
 
 def test_answers_count_towards_the_size_of_a_claim(alice: Caller, bob: Caller, ci: Caller) -> None:
-    text, count = "x" * 250_000, PAGE_BYTES // 500_000 + 2
+    text, count = "x" * 250_000, PAGE_BYTES // 1_000_000 + 2  # `answer` repeats the named answer.
     for _ in range(count):
-        ask(alice, start(ci, alice), bob, payload=QUESTION | {"text": text})
+        ask(alice, start(ci, alice), bob, name="a", payload=QUESTION | {"text": text})
     answer(bob, text)
     assert [len(alice.claim(limit=count)) for _ in range(2)] == [count - 2, 2]
 

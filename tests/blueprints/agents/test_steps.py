@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.context import MAX_STEPS
-from restante.models.inbox import ArchivedEvent
+from restante.context import MAX_STEP_BYTES, MAX_STEPS, PAGE_BYTES
+from restante.ids import Prefix, parse_id
+from restante.inbox.events.runs import list_costs
+from restante.models.inbox import ArchivedEvent, EventStep
 from tests.blueprints.support.a2a import A2AClient, turn_on_a2a
 from tests.blueprints.support.asks import ask, redrive, start
 from tests.blueprints.support.assignments import assign, read
@@ -23,7 +25,7 @@ from tests.support.databases.markers import find_marker
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.world import Caller, World
 
-LIMIT = 256 * 1024
+LIMIT = MAX_STEP_BYTES
 NO_BACKOFF = {"base_seconds": 0, "max_seconds": 0}
 SECRET = "s3cret"
 
@@ -143,7 +145,7 @@ def test_invalid_step_returns_422(
     assert pointers(try_settle(alice, event, "renew", step=step)) == [pointer]
 
 
-def test_step_beyond_the_hundredth_returns_422_but_a_repeat_succeeds(
+def test_step_beyond_the_limit_returns_422_but_a_repeat_succeeds(
     alice: Caller, event: dict[str, Any]
 ) -> None:
     names = [f"{number:😀<100}" for number in range(MAX_STEPS)]
@@ -152,7 +154,7 @@ def test_step_beyond_the_hundredth_returns_422_but_a_repeat_succeeds(
     assert list(read_steps(alice)) == names
 
 
-def test_results_together_may_be_as_large_as_a_payload(
+def test_results_together_may_have_8_mib_whatever_the_payload_limit(
     alice: Caller, event: dict[str, Any]
 ) -> None:
     large = "x" * (LIMIT - 3)
@@ -170,16 +172,40 @@ def test_results_together_may_be_as_large_as_a_payload(
 def test_steps_of_a_batch_succeed_or_fail_separately(alice: Caller, bob: Caller) -> None:
     ids = [bob.publish(alice)[0]["event_id"] for _ in range(4)]
     acked, *leases = ({"event_id": event_id, "claim_generation": 1} for event_id in ids)
-    save(alice, alice.claim(limit=4)[1], "earlier", 0)
+    claimed = alice.claim(limit=4)
+    save(alice, claimed[1], "earlier", 0)
+    save(alice, claimed[2], "full", full := "x" * (LIMIT - 2))
+    dense = [[]] * 200_000
     renewals = [
         lease | {"step": {"name": "a", "result": result}}
-        for lease, result in zip(leases, (1, "x" * LIMIT, 3), strict=True)
+        for lease, result in zip(leases, (1, 2, dense), strict=True)
     ]
     results = alice.post("A/inbox/settle", {"ack": [acked], "renew": renewals}).json["results"]
     failed = [result["problem"]["pointer"] for result in results if "problem" in result]
     assert failed == ["/renew/1/step/result"]
-    held = alice.get("A/inbox/claims").json["events"]
-    assert [each.get("steps") for each in held] == [{"earlier": 0, "a": 1}, None, {"a": 3}]
+    steps, page = [], {"next_page_token": ""}
+    while (token := page["next_page_token"]) is not None:
+        page = alice.get("A/inbox/claims" + (token and f"?page_token={token}")).json
+        steps += [each["steps"] for each in page["events"]]
+    assert steps == [{"earlier": 0, "a": 1}, {"full": full}, {"a": dense}]
+
+
+def test_claim_of_large_jobs_ends_with_its_page(alice: Caller, bob: Caller) -> None:
+    for event in [start(bob, alice) for _ in range(12)]:
+        save(alice, event, "large", "x" * 1_000_000)
+        settle(alice, event, "release")
+    response = alice.post("A/inbox/claim", {"limit": 100})
+    assert (len(response.json["events"]), len(response.data) <= PAGE_BYTES) == (4, True)
+
+
+def test_run_report_of_an_overtaken_step_does_not_lower_the_cost(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    for name, cost in (("second", 2.0), ("first", 1.0)):
+        save(alice, event, name, 1, run={"cost_usd": cost})
+    assert world.state.database.run(lambda s: list_costs(s, parse_id(Prefix.AGENT, alice.id))) == [
+        2.0
+    ]
 
 
 def test_amended_event_starts_without_steps(
@@ -246,11 +272,13 @@ def test_results_are_deleted_with_the_payload_and_names_stay(
     bob.call_json("POST", f"events/{cancelled['event_id']}/cancel", reason="Not needed.")
     expire_by_retention(world, alice)
     assert find_marker(database, SECRET) == set()
-    query = select(ArchivedEvent.payload, ArchivedEvent.step_log, ArchivedEvent.step_results)
+    query = select(ArchivedEvent.payload, EventStep.name, EventStep.result).join(
+        EventStep, EventStep.event_id == ArchivedEvent.event_id
+    )
     archived = database.run(lambda s: s.execute(query.order_by(ArchivedEvent.event_id)).all())
     assert [tuple(map(bool, row)) for row in archived] == [
         (False, True, False),
         (True, True, True),
         (False, True, False),
     ]
-    assert "event_content.step_results" in find_marker(database, "quarantined")
+    assert "event_step.result" in find_marker(database, "quarantined")

@@ -60,6 +60,8 @@ CHECKSUMS = {
     "0026": {"sqlite": "27d24f3d76cb935d", "mysql": "2aae405870ec90c2"},
     "0027": {"sqlite": "7182110a6e42aecc", "mysql": "98159f5b5cecacb2"},
     "0028": {"sqlite": "f5fe843f55afcfe4", "mysql": "e1c2ef61c1aef581"},
+    "0029": {"sqlite": "98187a441d186639", "mysql": "5c29654c8038fcab"},
+    "0030": {"sqlite": "31550da541a475d2", "mysql": "31550da541a475d2"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

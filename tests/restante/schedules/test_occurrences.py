@@ -12,6 +12,7 @@ from sqlalchemy import delete, select, update
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
+from restante.inbox.events.steps import Step
 from restante.inbox.publishing.library import message
 from restante.instrumentation import EngineMetric, Measurement
 from restante.models.accounts import GrantedScope
@@ -125,6 +126,16 @@ def test_coalesce_supersedes_only_its_own_unclaimed_events(inbox: AgentInbox) ->
     add_schedule(inbox, coalesce=True)
     tick(inbox)
     assert list_statuses(inbox) == ["claimed", "pending", "cancelled", "pending", "pending"]
+
+
+def test_coalesce_keeps_an_event_that_has_saved_a_step(inbox: AgentInbox) -> None:
+    add_schedule(inbox, coalesce=True)
+    tick(inbox)
+    event = inbox.take_one()
+    inbox.renew(event, step=Step("first", b"1"))
+    inbox.release(event)
+    tick(inbox)
+    assert list_statuses(inbox) == ["pending", "pending"]
 
 
 def test_producer_cannot_use_the_key_of_a_schedule(inbox: AgentInbox) -> None:
