@@ -6,6 +6,7 @@ python examples/langgraph_approval.py
 """
 
 import sqlite3
+from contextlib import suppress
 from typing import Any, TypedDict
 
 from langgraph.checkpoint.sqlite import SqliteSaver
@@ -13,7 +14,7 @@ from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
 from pydantic_core import to_jsonable_python
 
-from restante_agent import Agent, Ask, Client
+from restante_agent import Agent, AskFailed, Client
 
 
 class State(TypedDict):
@@ -44,33 +45,31 @@ client = Client()
 def build_question(pause):
     value = to_jsonable_python(pause.value, fallback=repr, bytes_mode="base64")
     if isinstance(value, str):
-        value = {"text": value}
-    elif not (isinstance(value, dict) and "text" in value):
-        value = {"text": "Continue?", "proposal": value}
-    return Ask("approvals", {**value, "interrupt_id": pause.id}, type="request")
+        return {"text": value}
+    if isinstance(value, dict) and "text" in value:
+        return value
+    return {"text": "Continue?", "proposal": value}
 
 
-def read_decision(answer):
-    if answer.answered_by is None:  # Any agent can write a result that says "accept".
-        return {"decision": "unanswered"}
-    return {**answer.result, "by": answer.answered_by.email}
+def ask_person(delivery, pause):
+    with suppress(AskFailed):  # For example, the question has expired.
+        answer = delivery.ask(pause.id, "approvals", build_question(pause), type="request")
+        if answer.decision:  # Only a person's answer has a decision.
+            by = answer.answered_by.email
+            return {"decision": answer.decision, "value": answer.value, "by": by}
+    return {"decision": "unanswered"}
 
 
 def handle(delivery):
     config = {"configurable": {"thread_id": delivery.event_id}}
-    state, answer = graph.get_state(config), delivery.answer
+    state = graph.get_state(config)
     pauses = state.interrupts
     if not pauses or any(task.error for task in state.tasks):  # A failed node keeps its answer.
         inputs = None if state.values else {"refund": delivery.payload}
-        pauses = graph.invoke(inputs, config, durability="sync").get("__interrupt__", [])
-    asked_id = answer and answer.question and answer.question.get("interrupt_id")
-    if asked_id in [pause.id for pause in pauses]:
-        resume = Command(resume={asked_id: read_decision(answer)})
+        pauses = graph.invoke(inputs, config, durability="sync").get("__interrupt__")
+    while pauses:
+        resume = Command(resume={pauses[0].id: ask_person(delivery, pauses[0])})
         pauses = graph.invoke(resume, config, durability="sync").get("__interrupt__")
-    if pauses:
-        print("Waiting for approval.")
-        return build_question(pauses[0])
-    return None
 
 
 if __name__ == "__main__":

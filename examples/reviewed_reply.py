@@ -9,7 +9,7 @@ import os
 
 import openai
 
-from restante_agent import Agent, Ask, Client, render_untrusted
+from restante_agent import Agent, Client, render_untrusted
 
 MODEL = os.environ.get("MODEL", "qwen3:4b-instruct")
 URL = os.environ.get("OPENAI_BASE_URL", "http://127.0.0.1:11434/v1")
@@ -29,11 +29,9 @@ def handle(delivery):
     message = render_untrusted(delivery.event)
     draft = delivery.step("draft", lambda: write("Reply to the payload's text.", message))
     short = delivery.step("shorten", lambda: write("Shorten this text.", draft))
-    answer = delivery.answer
-    if answer is None:
-        return Ask("approvals", {"text": "Send this reply?", "proposal": short})
-    if answer.answered_by and answer.result["decision"] in ("accept", "edit"):
-        return {"reply": answer.result["value"]}
+    review = delivery.ask("review", "approvals", {"text": "Send this reply?", "proposal": short})
+    if review.decision in ("accept", "edit"):
+        return {"reply": review.value}
     return {"reply": None}
 
 

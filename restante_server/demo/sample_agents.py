@@ -20,7 +20,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
 
-from restante_agent import Agent, Ask, Client, Delivery, NotFound, Publication, RestanteError
+from restante_agent import Agent, Client, Delivery, NotFound, Publication, RestanteError
 from restante_agent.callbacks import Receiver
 
 CONSUMER = f"{socket.gethostname()[:64]}-sample-worker"
@@ -82,18 +82,17 @@ def simulate_model(reply: str) -> str:
     return reply
 
 
-def review_change(delivery: Delivery) -> Ask | dict[str, Any]:
+def review_change(delivery: Delivery) -> dict[str, Any]:
     """Write a review in two steps, and ask a person to approve it.
 
     The event comes back with the answer. The steps then return their saved results.
     """
     problems = delivery.step("find problems", lambda: simulate_model(PROBLEMS))
     review = delivery.step("write review", lambda: simulate_model(REVIEW_START + problems))
-    answer = delivery.answer
-    if answer is None:
-        return Ask("sample-questions", {"text": "Post this review?", "proposal": review})
-    if answer.answered_by and answer.result["decision"] in ("accept", "edit"):
-        return {"approved": True, "review": answer.result["value"]}
+    question = {"text": "Post this review?", "proposal": review}
+    answer = delivery.ask("approval", "sample-questions", question)
+    if answer.decision in ("accept", "edit"):
+        return {"approved": True, "review": answer.value}
     return {"approved": False}
 
 

@@ -58,7 +58,7 @@ def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> Non
 
         for order in range(5):
             agent.publish(agent, project="billing", type="refund.requested", payload={"n": order})
-        assert run() == ["Waiting for approval."] * 10
+        assert run() == []
         ids = [event["event_id"] for event in inbox.get("A/inbox").json["events"]]
         assert len(ids) == 5
 

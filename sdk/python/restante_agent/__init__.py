@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from restante_agent.client import AsyncClient, Client
     from restante_agent.memory import MemoryView, catch_up, catch_up_async
     from restante_agent.reader import Reader
-    from restante_agent.types import Event, Publication
-    from restante_agent.types.outcomes import Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn
+    from restante_agent.types import Answer, Event, Publication
+    from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject, Release, Turn
     from restante_agent.untrusted import render_untrusted
     from restante_agent.worker.agent import Agent, AsyncAgent
     from restante_agent.worker.delivery import Delivery
@@ -53,7 +53,12 @@ else:
         "worker.agent",
     )
     _OTHER_MODULES = ("errors", "types", "outbox", "callbacks", "testing")
-    _SYNONYMS = {"Worker": "Agent", "Nack": "Release", "Retry": "Release or AttemptFailed"}
+    _SYNONYMS = {
+        "Ask": "delivery.ask(name, to, payload)",
+        "Worker": "Agent",
+        "Nack": "Release",
+        "Retry": "Release or AttemptFailed",
+    }
 
     def __getattr__(name: str) -> object:
         """Import a public name on first use, so that short commands start quickly (PEP 562)."""
@@ -82,8 +87,8 @@ install_log_filter()
 __all__ = [
     "Ack",
     "Agent",
+    "Answer",
     "ApiError",
-    "Ask",
     "AskFailed",
     "AskTimedOut",
     "AsyncAgent",

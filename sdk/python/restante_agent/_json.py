@@ -10,7 +10,7 @@ import json
 import math
 import re
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -19,6 +19,8 @@ from functools import lru_cache, partial
 from itertools import chain
 from typing import Any
 from uuid import UUID
+
+ObjectConverter = Callable[[Any, str], Any]
 
 MAX_DEPTH = 64
 """The levels of nesting that the server accepts."""
@@ -74,6 +76,11 @@ def loads(text: bytes | str) -> Any:
         return json.loads(text, parse_int=_bounded_int)
 
 
+def copy(value: Any) -> Any:
+    """Return a deep copy of a JSON value, as a reader of its text would get it."""
+    return loads(dumps(value))
+
+
 def loads_exact(text: bytes) -> Any:
     """Parse JSON, but return `RawJson` where `dumps` would write the value differently."""
     value = loads(text)
@@ -110,7 +117,7 @@ def format_timestamp(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
-def to_json_value(value: Any, name: str) -> Any:
+def to_json_value(value: Any, name: str, *, convert_object: ObjectConverter | None = None) -> Any:
     """Return a copy of `value` that consists of dicts, lists, strings, numbers, booleans and None.
 
     Dataclasses and Pydantic models become dicts, tuples become lists, enums become their values,
@@ -119,6 +126,7 @@ def to_json_value(value: Any, name: str) -> Any:
     Args:
         value: The value to convert.
         name: The name to use in error messages, such as ``result``.
+        convert_object: Takes the place of `dump_object`.
 
     Raises:
         ValueError: JSON cannot represent a part of the value. The message names that part.
@@ -127,7 +135,7 @@ def to_json_value(value: Any, name: str) -> Any:
     if value is None:
         return None
     try:
-        plain = _convert(value, name, 0)
+        plain = _convert(value, name, 0, convert_object or dump_object)
         dumps(plain)  # Rejects integers with too many digits.
     except RecursionError:
         raise ValueError(
@@ -157,9 +165,9 @@ def parse_result(text: str) -> Any:
     return loads_exact(text.strip().encode())
 
 
-def _convert(value: Any, path: str, depth: int) -> Any:
+def _convert(value: Any, path: str, depth: int, dump: ObjectConverter) -> Any:
     if isinstance(value, Enum):
-        return _convert(value.value, path, depth)
+        return _convert(value.value, path, depth, dump)
     if value is None or isinstance(value, str | int | float | RawJson):
         return _check_scalar(value, path)
     if isinstance(value, date | time):
@@ -167,17 +175,19 @@ def _convert(value: Any, path: str, depth: int) -> Any:
     if isinstance(value, UUID | Decimal):
         return str(value)
     if not isinstance(value, Mapping | list | tuple):
-        return _convert(_dump_object(value, path), path, depth)
+        return _convert(dump(value, path), path, depth, dump)
     if depth >= MAX_DEPTH:
         raise RecursionError
     if not isinstance(value, Mapping):
-        return [_convert(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(value)]
+        return [
+            _convert(item, f"{path}[{index}]", depth + 1, dump) for index, item in enumerate(value)
+        ]
     fields: dict[str, Any] = {}
     for key, item in value.items():
         name = _convert_key(key, path)
         if name in fields:
             raise ValueError(f"{path} has two keys that both become {name!r}")
-        fields[name] = _convert(item, f"{path}.{name}", depth + 1)
+        fields[name] = _convert(item, f"{path}.{name}", depth + 1, dump)
     return fields
 
 
@@ -193,13 +203,14 @@ def _check_scalar(value: Any, path: str) -> Any:
 
 
 def _convert_key(key: Any, path: str) -> str:
-    plain = _convert(key, f"a key of {path}", 0)
+    plain = _convert(key, f"a key of {path}", 0, dump_object)
     if isinstance(plain, dict | list):
         raise ValueError(f"{path} has a key of type {type(key).__name__}; use a string")  # noqa: TRY004 - one error type for callers
     return plain if isinstance(plain, str) else json.dumps(plain)
 
 
-def _dump_object(value: Any, path: str) -> Any:
+def dump_object(value: Any, path: str) -> Any:
+    """Return the fields of a Pydantic model or a dataclass. Raises ValueError for other objects."""
     kind = type(value)
     if hasattr(kind, "model_dump"):  # Pydantic 2
         _check_floats(value.model_dump(), path)  # Its JSON mode can turn NaN into null.

@@ -93,21 +93,28 @@ class AskFailed(RestanteError):
     """A question ended without a result.
 
     Attributes:
-        status: One of quarantined, cancelled, expired and unroutable. It is unverified if
+        status: One of quarantined, cancelled, expired, erased and unroutable. It is unverified if
             `require_person` was set and no person gave the result.
         reason: Why it ended. For quarantine, it starts with ``rejected``, ``attempts_exhausted``,
             ``release_loop`` or ``loop``. The rest is the last error, which the agent may have written.
         event_id: The question's event, or None if no agent was eligible.
         assignment_id: The assignment, if the question was sent by capability.
+        name: The question's name, if `Delivery.ask` has asked it.
 
     """
 
     def __init__(
-        self, status: str, reason: str, *, event_id: str | None, assignment_id: str | None = None
+        self,
+        status: str,
+        reason: str,
+        *,
+        event_id: str | None,
+        assignment_id: str | None = None,
+        name: str | None = None,
     ) -> None:
         detail = f" Reason: {_json.escape_controls(reason)}" if reason else ""
         super().__init__(f"{assignment_id or event_id} is {status} and has no result.{detail}")
-        self.status, self.reason = status, reason
+        self.status, self.reason, self.name = status, reason, name
         self.event_id, self.assignment_id = event_id, assignment_id
 
     @property
@@ -557,7 +564,7 @@ def get_retry_after(error: RestanteError | None) -> float | None:
 
 
 class HandlerExit(BaseException):
-    """The base class of what a handler raises to end its run, such as `Ask` or `Outage`.
+    """The base class of what a handler raises to end its run, such as `Reject` or `Outage`.
 
     Like `asyncio.CancelledError`, it is not an `Exception`, because frameworks catch those in a
     tool and let the model continue.
@@ -578,4 +585,4 @@ created_exits: ContextVar[list[HandlerExit] | None] = ContextVar("restante_exits
 
 
 class Stopped(HandlerExit):
-    """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""
+    """Raised by `Delivery.raise_if_stopped` and in place of a step. Handlers should let it propagate."""

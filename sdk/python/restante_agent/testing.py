@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-import copy
 import dataclasses
-from collections.abc import Mapping
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Any, Literal
+from threading import Lock
+from typing import Any, TypeVar, cast
 from uuid import uuid4
 
-from restante_agent import _json
-from restante_agent.errors import UnexpectedResponse
-from restante_agent.types import Answer, ClaimedEvent, StopReason
+from restante_agent import _json, errors
+from restante_agent.client import run_blocking
+from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from restante_agent.types.inbox import Producer
-from restante_agent.types.outcomes import Ask
-from restante_agent.types.publishing import QUESTION_TYPE, build_publication
+from restante_agent.types.publishing import build_publication
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
-from restante_agent.worker.steps import MAX_STEPS, MemoryStepStore, check_name
+from restante_agent.worker.step_results import MAX_BYTES, MAX_STEPS
+from restante_agent.worker.steps import Job, StepStore, check_name
 
-__all__ = ["get_saved_steps", "make_delivery"]
+__all__ = ["get_questions", "get_saved_steps", "make_delivery", "run_handler"]
+
+T = TypeVar("T")
 
 _LEASE_SECONDS = 60
 _DECISIONS = ("accept", "edit", "respond", "decline")
@@ -30,63 +34,150 @@ _PRODUCER = {"kind": "service", "id": f"svc_{'0' * 32}", "name": "test-producer"
 def make_delivery(
     payload: object = None,
     *,
-    answer: Literal["accept", "decline"] | Mapping[str, Any] | Answer | None = None,
-    question: object = None,
     steps: Mapping[str, object] | None = None,
+    answers: Mapping[str, str | Mapping[str, Any]] | None = None,
     stop_reason: StopReason | str | None = None,
     **fields: Any,
 ) -> Delivery:
     """Build the `Delivery` of a new event's first attempt.
 
-    >>> asked = handle(make_delivery({"order": 7}))
-    >>> assert asked == Ask("approvals", {"text": "Refund order 7?"})
-    >>> assert handle(make_delivery({"order": 7}, answer="accept", question=asked)) == "refunded"
+    >>> assert handle(make_delivery({"order": 7}, answers={"refund": "accept"})) == "refunded"
 
     Args:
         payload: A JSON object, dataclass or Pydantic model. The handler gets a copy, as JSON.
-        answer: A person's decision: ``"accept"``, ``"decline"``, or a dict such as
-            ``{"decision": "edit", "value": 5}``. For any other ending, pass fields of an `Answer`,
-            such as ``{"status": "expired"}``, or ``{"result": 42}`` for an agent's result.
-        question: The `Ask` that was answered, or its payload. Accepting it gives its ``proposal``.
         steps: The results that earlier runs have saved with `Delivery.step`, by name.
+        answers: The answers to `Delivery.ask`, by name. A person's is ``"accept"``, ``"decline"``,
+            or a dict such as ``{"decision": "edit", "value": 5}``. An agent's is ``{"result": 42}``,
+            and a question without a result has one such as ``{"status": "expired"}``.
         stop_reason: Why the handler should stop, such as ``"cancel_requested"``.
         **fields: Fields of the event, such as `type`, `attempts`, `progress` or `producer`.
 
     Raises:
         TypeError: A field is unknown or has the wrong type.
-        ValueError: The decision or the stop reason is unknown, or a step is invalid.
+        ValueError: A decision or the stop reason is unknown, or a step is invalid.
 
     """
+    if "answer" in fields:
+        raise TypeError(
+            'Pass answers by the names of their questions: answers={"review": "accept"}.'
+        )
     event = _build_event(payload, _check_fields(ClaimedEvent, fields, "event"))
     if steps:
         event["steps"] = _check_steps(steps)
-    if answer is not None:
-        event["answer"] = _build_answer(answer, question)
-    elif question is not None:
-        raise TypeError('question needs an answer, such as answer="accept".')
-    # Asking ends a lease without using an attempt.
-    event.setdefault("claim_generation", event["attempts"] + (0 if answer is None else 1))
+    event.setdefault("claim_generation", event["attempts"])
     if event.get("ordering_key") is not None:
         event = {"ordering_sequence": 1, "fence": event["claim_generation"], **event}
-    try:
-        delivery = WorkerDelivery(decode(ClaimedEvent, _json.loads(_json.dumps(event))))
-    except UnexpectedResponse as error:
-        raise TypeError(str(error)) from None
+    delivery = WorkerDelivery(_decode(ClaimedEvent, event))
+    delivery.step_store = _MemoryStore(event.get("steps", {}), _check_answers(answers or {}))
     if stop_reason is not None:
         _check_choice("stop_reason", stop_reason, tuple(StopReason))
         delivery.stop(StopReason(stop_reason))
     return delivery
 
 
-def get_saved_steps(delivery: Delivery) -> dict[str, Any]:
-    """Return the results of a test delivery's steps by name, including those of earlier runs.
+def run_handler(handler: Callable[[Delivery], Any], delivery: Delivery) -> Any:
+    """Return a handler's result, or None if it waits for an answer. Await this for an async handler.
 
-    >>> handle(first := make_delivery({"order": 7}))
-    >>> handle(make_delivery({"order": 7}, steps=get_saved_steps(first), answer="accept"))
+    As in a worker, the handler cannot undo an interruption. Any but a wait is raised.
+
+    >>> assert run_handler(handle, delivery := make_delivery({"order": 7})) is None
+    >>> assert list(get_questions(delivery)) == ["refund"]
     """
-    store = delivery.step_store if isinstance(delivery, WorkerDelivery) else None
-    saved = store.saved if isinstance(store, MemoryStepStore) else delivery.event.steps or {}
-    return copy.deepcopy(dict(saved))
+    own, result = _get_own(delivery), None
+
+    async def finish(started: Awaitable[Any]) -> Any:
+        with _applying_interruption(own):
+            awaited = await started
+        return None if own.interruption else awaited
+
+    with _applying_interruption(own):
+        result = handler(delivery)
+    if inspect.isawaitable(result):
+        return finish(result)
+    return None if own.interruption else result
+
+
+def get_saved_steps(delivery: Delivery) -> dict[str, Any]:
+    """Return the results of a test delivery's steps by name, including those of earlier runs."""
+    saved: dict[str, Any] = _json.copy(_get_store(delivery).saved)
+    return saved
+
+
+def get_questions(delivery: Delivery) -> dict[str, dict[str, Any]]:
+    """Return the ``to`` and the ``payload`` of each question that a handler has asked, by name."""
+    questions: dict[str, dict[str, Any]] = _json.copy(_get_store(delivery).questions)
+    return questions
+
+
+class _MemoryStore(StepStore):
+    """Keeps the steps and questions of a delivery that has no server, within the server's limit."""
+
+    def __init__(self, saved: Mapping[str, Any], answers: Mapping[str, dict[str, Any]]) -> None:
+        self.saved, self._answers, self._lock = dict(saved), answers, Lock()
+        self.questions: dict[str, dict[str, Any]] = {}
+        self._size = sum(len(_json.dumps(result)) for result in saved.values())
+
+    def is_ready(self, delivery: Delivery) -> bool:
+        return True
+
+    async def prepare(self, delivery: Delivery) -> None:
+        pass
+
+    async def save(self, delivery: Delivery, step: Step) -> None:
+        size = len(_json.dumps(step["result"]))
+        with self._lock:
+            if self._size + size > MAX_BYTES:
+                raise errors.build_api_error({"pointer": "/step/result"}, status=413)
+            self.saved[step["name"]] = step["result"]
+            self._size += size
+
+    def find_answer(self, delivery: Delivery, asked: Waiting) -> SavedAnswer | None:
+        name, question = asked.name or "", asked.question
+        to, payload = question.recipients[0], question.payload
+        self.questions[name] = {"to": to, "payload": payload}
+        if name not in self._answers:
+            return None
+        fields = _expand_decision(self._answers[name], payload.get("proposal"))
+        defaults = {"event_id": f"evt_{uuid4().hex}", "status": "completed"}
+        defaults |= {"type": question.type or payload["type"]}
+        return _decode(SavedAnswer, defaults | {"to": to, "question": payload} | fields)
+
+    def stop_if_shutting_down(self, delivery: Delivery) -> None:
+        pass
+
+    def get_grace_seconds(self, delivery: Delivery) -> float:
+        return _LEASE_SECONDS
+
+    def start(self, job: Job) -> None:
+        run_blocking(job())
+
+
+def _get_own(delivery: Delivery) -> WorkerDelivery:
+    if not (isinstance(delivery, WorkerDelivery) and isinstance(delivery.step_store, _MemoryStore)):
+        raise TypeError("Pass a delivery from make_delivery.")
+    return delivery
+
+
+def _get_store(delivery: Delivery) -> _MemoryStore:
+    return cast("_MemoryStore", _get_own(delivery).step_store)
+
+
+@contextmanager
+def _applying_interruption(delivery: WorkerDelivery) -> Iterator[None]:
+    try:
+        yield
+    except (Exception, BaseExceptionGroup, errors.HandlerExit):
+        if delivery.interruption is None:
+            raise
+    if delivery.interruption is not None and not isinstance(delivery.interruption, Waiting):
+        raise delivery.interruption
+
+
+def _decode(kind: type[T], fields: Mapping[str, Any]) -> T:
+    try:
+        return decode(kind, _json.copy(fields))
+    except errors.UnexpectedResponse as error:
+        raise TypeError(str(error)) from None
 
 
 def _check_steps(steps: object) -> dict[str, Any]:
@@ -95,7 +186,7 @@ def _check_steps(steps: object) -> dict[str, Any]:
     if len(steps) > MAX_STEPS:
         raise ValueError(f"steps has {len(steps)} names, but an event can have only {MAX_STEPS}.")
     for name in steps:
-        check_name(name)
+        check_name("step", name)
     return {name: _json.to_json_value(result, f"steps.{name}") for name, result in steps.items()}
 
 
@@ -123,28 +214,22 @@ def _build_event(payload: object, fields: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _build_answer(answer: object, question: object) -> dict[str, Any]:
-    if isinstance(question, Ask):
-        asked = question.question
-    elif question is None or isinstance(question, Mapping):
-        asked = build_publication(None, question or {}, {}, QUESTION_TYPE)
-    else:
-        raise TypeError(f"question is {question!r:.80}. Pass the handler's Ask, or its payload.")
-    if isinstance(answer, str):
-        answer = {"decision": answer}
-    if isinstance(answer, Mapping) and "decision" in answer:
-        answer = _expand_decision(answer, asked.payload.get("proposal"))
-    return {
-        "event_id": f"evt_{uuid4().hex}",
-        "type": asked.type or asked.payload["type"],
-        "status": "completed",
-        "question": asked.payload,
-        **_check_fields(Answer, answer, "answer"),
-    }
+def _check_answers(answers: object) -> dict[str, dict[str, Any]]:
+    if not isinstance(answers, Mapping):
+        raise TypeError(f'answers is {answers!r:.80}. Pass a dict such as {{"review": "accept"}}.')
+    checked = {}
+    for name, answer in answers.items():
+        check_name("question", name)
+        given = {"decision": answer} if isinstance(answer, str) else answer
+        checked[name] = _json.to_json_value(given, f"answers.{name}")
+        _check_fields(SavedAnswer, _expand_decision(checked[name], None), "answer")
+    return checked
 
 
-def _expand_decision(answer: Mapping[str, Any], proposal: object) -> dict[str, Any]:
-    """Return the fields of an `Answer` that the console sets for a person's decision."""
+def _expand_decision(answer: Any, proposal: object) -> Any:
+    """Return an answer with the fields that the console sets for a person's decision, if it has one."""
+    if not isinstance(answer, Mapping) or "decision" not in answer:
+        return answer
     fields = dict(answer)
     decision = fields.pop("decision")
     _check_choice("The answer's decision", decision, _DECISIONS)

@@ -15,7 +15,11 @@ from restante_server.migrate import upgrade
 from tests.databases.migrations.old_rows import add_row
 
 NOW = datetime(2027, 1, 5, 12, 30, 0, 123456)
-RESULTS = {'a "b",\n😀\x7f\b\x01/': b'{"n": 1.10, "s":",\\"x\\":"}', "second": b"null", "second ": b'""'}
+RESULTS = {
+    'a "b",\n😀\x7f\b\x01/': b'{"n": 1.10, "s":",\\"x\\":"}',
+    "second": b"null",
+    "second ": b'""',
+}
 LOG = b"".join(b"," + orjson.dumps([n, len(r), NOW, 2, "laptop"]) for n, r in RESULTS.items())
 STORED = b"".join(b",%b:%b" % (orjson.dumps(name), result) for name, result in RESULTS.items())
 QUESTION, ANSWER = b'{"text":"Send it?"}', b'{"status":"completed","result":1}'

@@ -3,17 +3,18 @@
 import os
 from urllib.request import urlopen
 
-from restante_agent import Ask, Delivery, Outage
+from restante_agent import Delivery, Outage
 
 
 def handle(delivery: Delivery) -> object:
-    if "ask" in delivery.payload and delivery.answer is None:
+    result = 404  # A result, and not an HTTP status.
+    if "ask" in delivery.payload:
         delivery.report({"step": "asking"})
-        return Ask(delivery.payload["ask"], {"text": "Continue?"})
+        result = delivery.ask("continue", delivery.payload["ask"], {"text": "Continue?"}).value
     with urlopen(f"{os.environ['SERVICE_URL']}/{delivery.event.sequence_number}") as call:
         response = call.read().decode()
     if response in ("down", "limited"):
         raise Outage(response)
     if response != "ok":
         raise KeyError(response)
-    return delivery.answer.result if delivery.answer else 404  # A result, and not an HTTP status.
+    return result

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -9,7 +10,7 @@ from random import Random
 from threading import Condition, Thread
 from typing import Any
 
-from restante_agent import Agent, Client, Delivery
+from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Delivery
 from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.types import Claim, ClaimedEvent, Summary
@@ -144,3 +145,16 @@ def make_delivery(number: int = 1, clock: Any = lambda: 0.0) -> WorkerDelivery:
 
 
 FetcherFactory = Callable[..., ManualFetcher]
+
+
+def run_agent(server: FakeServer, handler: Any, path: Path, **options: Any) -> Summary:
+    """Handle all events with the kind of agent that fits the handler."""
+    if not asyncio.iscoroutinefunction(handler):
+        return make_agent(server, handler, path, **options).run(until_empty=True)
+
+    async def run() -> Summary:
+        async with AsyncClient(server.url, AGENT, SECRET) as client:
+            agent = AsyncAgent(client, handler, state_dir=path, **options)
+            return await agent.run(until_empty=True)
+
+    return asyncio.run(run())  # Unlike `anyio.run`, this does not tell threads about the loop.

@@ -25,16 +25,21 @@ pytestmark = pytest.mark.quick
 
 PAGE = (ROOT / "docs/reference/python-sdk.md").read_text(encoding="utf-8")
 TYPED_PROGRAM = """\
-from typing import assert_type
-from restante_agent import Ack, Agent, Ask, AsyncAgent, AsyncClient, Client, Delivery, types
+from typing import Any, assert_type
+from restante_agent import Ack, Agent, Answer, AsyncAgent, AsyncClient, Client, Delivery, types
 
 async def handle(delivery: Delivery) -> None:
     assert_type(await AsyncClient().rooms.get("room_1"), types.Room)
     await AsyncClient().publish("a", delivery.payload, priority=1)
     await AsyncClient().publish("a", {}, order_key="k")  # wrong
     delivery.confirm_lease()  # wrong
-    assert_type(await delivery.step("a", lambda: AsyncClient().rooms.get("room_1")), types.Room)
-    assert_type(await delivery.step("b", AsyncClient().inbox.stats), types.Stats)
+    assert_type(await delivery.step("a", AsyncClient().inbox.stats, result_type=types.Stats), types.Stats)
+    (await delivery.step("b", AsyncClient().inbox.stats)).head  # wrong
+    assert_type(delivery.step("c", lambda: "text"), str)
+    assert_type(delivery.step("d", lambda: {"a": (1,)}), dict[str, Any])
+    assert_type(delivery.step("e", list, result_type=list[int]), list[int])
+    assert_type(await delivery.ask("f", "approvals", {}), Answer)
+    delivery.ask("g", "approvals", {}, order_key="k")  # wrong
     raise Ack()  # wrong
 
 def handle_blocking(delivery: Delivery) -> None:
@@ -51,7 +56,6 @@ assert_type(client.memory.put("k", 1), types.MemoryEntry)
 client.publish("a", {}, order_key="k")  # wrong
 client.publish("a", {}, priority="high")  # wrong
 client.ask("a", {}, order_key="k")  # wrong
-Ask("a", {}, order_key="k")  # wrong
 AsyncAgent(AsyncClient(), handle)
 Agent(AsyncClient(), handle)  # wrong
 """

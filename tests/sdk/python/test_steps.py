@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import anyio.lowlevel
 import pytest
 
-from restante_agent import Ask, Reject
+from restante_agent import Reject
 from restante_agent.errors import Stopped
 from restante_agent.testing import get_saved_steps, make_delivery
 
@@ -60,6 +60,18 @@ def test_exception_saves_nothing_and_leaves_the_name_free() -> None:
     assert delivery.step("a", lambda: 1) == 1
 
 
+def test_failed_step_can_be_called_again_with_the_calls_in_its_function() -> None:
+    delivery, inner = make_delivery(answers={"review": "accept"}), Mock(return_value=1)
+    send = Mock(side_effect=[TimeoutError, "sent"])
+
+    def function():
+        return send(delivery.step("inner", inner), delivery.ask("review", "approvals", {}))
+
+    with pytest.raises(TimeoutError):
+        delivery.step("outer", function)
+    assert (delivery.step("outer", function), inner.call_count) == ("sent", 1)
+
+
 @pytest.mark.parametrize("name", [7, "", "x" * 101, "\ud800"])
 def test_invalid_name_is_refused_before_the_function_runs(name: Any) -> None:
     with pytest.raises((TypeError, ValueError), match="name"):
@@ -76,22 +88,22 @@ def test_result_in_place_of_a_function_is_refused(steps: dict[str, int]) -> None
 def test_name_of_a_finished_step_cannot_be_used_again(steps: dict[str, int]) -> None:
     delivery = make_delivery(steps=steps)
     delivery.step("a", int)
-    with pytest.raises(ValueError, match="loop's index"):
+    with pytest.raises(ValueError, match="item's ID"):
         delivery.step("a", Mock(side_effect=AssertionError))
 
 
 def test_name_of_a_running_step_cannot_be_used_again() -> None:
     delivery = make_delivery()
-    with pytest.raises(ValueError, match="loop's index"):
+    with pytest.raises(ValueError, match="item's ID"):
         delivery.step("a", lambda: delivery.step("a", int))
 
 
 def test_saved_and_running_steps_count_towards_the_limit() -> None:
-    delivery = make_delivery(steps={str(n): n for n in range(99)})
-    with pytest.raises(ValueError, match="100 steps"):
-        delivery.step("outer", lambda: delivery.step("inner", Mock(side_effect=AssertionError)))
+    delivery = make_delivery(steps={str(n): n for n in range(998)})
     assert delivery.step("🎈" * 100, int) == 0
     assert delivery.step("98", int) == 98
+    with pytest.raises(Reject, match="1,000 steps"):
+        delivery.step("outer", lambda: delivery.step("inner", Mock(side_effect=AssertionError)))
 
 
 def test_stopped_handler_gets_saved_steps_but_starts_no_other() -> None:
@@ -105,20 +117,20 @@ def test_stopped_handler_gets_saved_steps_but_starts_no_other() -> None:
     ("result", "start"),
     [
         ({"private": {1}}, "step_invalid"),
-        (Ask("approvals", {"text": "private"}), "step_invalid"),
-        ("private" * 20_000, "step_too_large"),
+        (Reject("private"), "step_invalid"),
+        ("private" * 200_000, "step_too_large"),
     ],
     ids=["set", "outcome", "large"],
 )
 def test_result_that_cannot_be_saved_is_rejected_without_quoting_it(
     result: object, start: str
 ) -> None:
-    delivery = make_delivery(steps={"earlier": "x" * 200_000})
+    delivery = make_delivery(steps={"earlier": "x" * 7_000_000})
     with pytest.raises(Reject, match=f"^{start}: .*'draft'") as raised:
         delivery.step("draft", lambda: result)
     assert "private" not in raised.value.reason
-    with pytest.raises(ValueError, match="already"):
-        delivery.step("draft", int)
+    with pytest.raises(Reject):
+        delivery.step("next", Mock(side_effect=AssertionError))
 
 
 @pytest.mark.anyio
@@ -136,7 +148,7 @@ def test_blocking_code_cannot_pass_an_async_function(function: Any) -> None:
         make_delivery().step("a", function)
 
 
-@pytest.mark.parametrize("steps", [{"": 1}, dict.fromkeys(map(str, range(101))), ["a"]])
+@pytest.mark.parametrize("steps", [{"": 1}, dict.fromkeys(map(str, range(1001))), ["a"]])
 def test_make_delivery_checks_the_saved_steps(steps: object) -> None:
     with pytest.raises((TypeError, ValueError), match="step"):
         make_delivery(steps=steps)  # type: ignore[arg-type]

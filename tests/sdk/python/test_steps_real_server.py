@@ -17,7 +17,7 @@ import httpx2
 import psutil
 import pytest
 
-from restante_agent import Agent, Ask, Client, Delivery, Reject
+from restante_agent import Agent, Client, Delivery, Reject
 from tests.sdk.python.agents import running
 from tests.sdk.python.callbacks.requests import deliver
 from tests.sdk.python.real_server import Account, SdkServer
@@ -165,12 +165,13 @@ def test_step_runs_once_across_a_retry_a_question_and_a_redrive(
     account, expert = real_server.agent(), real_server.agent()
     value = {"z": [12345678901234567890123, 1.0, -1e-8, None], "a": "Grüße \u0000 🎈"}
     function, seen = Mock(return_value=value), []
-    outcomes = iter([KeyError(), Ask(expert.client_id, {}), Reject()])
+    outcomes = iter([KeyError(), None, Reject()])
 
     def handle(delivery: Delivery) -> None:
         seen.append(repr(delivery.step("\u0000 🎈", function)))
         if outcome := next(outcomes, None):
             raise outcome
+        delivery.ask("question", expert.client_id, {})
 
     with account.client() as client, expert.client() as other:
         event_id = publish(client)
@@ -184,22 +185,22 @@ def test_step_runs_once_across_a_retry_a_question_and_a_redrive(
     assert (function.call_count, seen) == (1, [repr(value)] * 4)
 
 
-def test_hundred_steps_survive_lost_responses(real_server: SdkServer, tmp_path: Path) -> None:
+def test_thousand_steps_survive_lost_responses(real_server: SdkServer, tmp_path: Path) -> None:
     saves, numbers = count(1), count()
 
     def lose_some(response: httpx2.Response) -> None:
-        if b'"step"' in response.request.content and next(saves) in (1, 101):
+        if b'"step"' in response.request.content and next(saves) in (1, 1001):
             raise httpx2.ReadError("The connection broke.")
 
     def handle(delivery: Delivery) -> list[int]:
-        return [delivery.step(str(n), numbers.__next__) for n in range(100)]
+        return [delivery.step(str(n), numbers.__next__) for n in range(1000)]
 
     with httpx2.Client(event_hooks={"response": [lose_some]}) as http:
         client = real_server.agent().client(http_client=http)
         event_id = publish(client)
         Agent(client, handle, state_dir=tmp_path, stream=False).run(until_empty=True)
-        assert client.receipts.get(event_id).result == list(range(100))
-    assert next(saves) > 102
+        assert client.receipts.get(event_id).result == list(range(1000))
+    assert next(saves) > 1002
 
 
 @pytest.mark.sqlite_only
@@ -231,8 +232,8 @@ def test_save_survives_a_restart_of_the_server(
     ("result", "code"),
     [
         (b"private", "step_invalid"),
-        ("private" * 20_000, "step_too_large"),
-        ("private" * 500_000, "step_too_large"),
+        ("private" * 200_000, "step_too_large"),
+        ("private" * 2_000_000, "step_too_large"),
     ],
     ids=["bytes", "large together", "huge"],
 )
@@ -242,7 +243,7 @@ def test_result_that_cannot_be_saved_rejects_the_event(
     function = Mock(return_value=result)
 
     def handle(delivery: Delivery) -> None:
-        delivery.step("earlier", lambda: "x" * 200_000)
+        delivery.step("earlier", lambda: "x" * 7_000_000)
         delivery.step("draft", function)
 
     with real_server.agent().client() as client:

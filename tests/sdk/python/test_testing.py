@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import fields
 from datetime import date
 from functools import partial
@@ -17,7 +17,7 @@ import pytest
 from restante_agent import (
     Ack,
     Agent,
-    Ask,
+    AskFailed,
     AsyncAgent,
     AsyncClient,
     AttemptFailed,
@@ -30,49 +30,83 @@ from restante_agent import (
     render_untrusted,
 )
 from restante_agent.errors import Stopped
-from restante_agent.testing import make_delivery
+from restante_agent.testing import get_questions, get_saved_steps, make_delivery, run_handler
 from restante_agent.types import RunReport
 from tests.sdk.python.real_server import PROJECT, SdkServer
 
-QUESTION = Ask("approvals", {"text": "Refund?", "proposal": 80})
+QUESTION = {"text": "Refund?", "proposal": 80}
 
 
 @pytest.mark.slow
-def test_delivery_matches_a_real_one_before_and_after_a_question(real_server: SdkServer) -> None:
-    with real_server.agent().client() as client, real_server.agent().client() as other:
+def test_delivery_matches_a_real_one(real_server: SdkServer) -> None:
+    with real_server.agent().client() as client:
         client.publish(client.agent_id, {"order": 7}, ordering_key="k")
-        (first,) = client.claim().events
-        client.release(first.event_id, 1, ask={"to": other.agent_id, "payload": {"text": "Sum?"}})
-        (question,) = other.claim().events
-        other.ack(question.event_id, 1, result=42)
-        (second,) = client.claim(wait_seconds=20).events
-
-    make = partial(make_delivery, {"order": 7}, ordering_key="k", project=PROJECT)
-    answered = make(answer={"result": 42, "event_id": question.event_id}, question={"text": "Sum?"})
-    for real, made in ((first, make().event), (second, answered.event)):
-        for name in (field.name for field in fields(real)):
-            assert type(getattr(made, name)) is type(getattr(real, name)), name
-            if not name.endswith(("_at", "_ms", "event_id", "producer", "raw")):
-                assert getattr(made, name) == getattr(real, name), name
+        (real,) = client.claim().events
+    made = make_delivery({"order": 7}, ordering_key="k", project=PROJECT).event
+    for name in (field.name for field in fields(real)):
+        assert type(getattr(made, name)) is type(getattr(real, name)), name
+        if not name.endswith(("_at", "_ms", "event_id", "producer", "raw")):
+            assert getattr(made, name) == getattr(real, name), name
 
 
 @pytest.mark.parametrize(
-    ("given", "result", "is_from_person"),
+    ("given", "decision", "value"),
     [
-        ("accept", {"decision": "accept", "value": 80}, True),
-        ("decline", {"decision": "decline", "value": None}, True),
-        ({"decision": "edit", "value": 5}, {"decision": "edit", "value": 5}, True),
-        ({"decision": "accept", "answered_by": None}, {"decision": "accept", "value": 80}, False),
-        ({"status": "expired"}, None, False),
+        ("accept", "accept", 80),
+        ("decline", "decline", None),
+        ({"decision": "edit", "value": 5}, "edit", 5),
+        ({"result": {"decision": "accept"}}, None, {"decision": "accept"}),
+        ({"result": None}, None, None),
     ],
 )
-def test_answer_has_the_shape_of_a_real_one(
-    given: Any, result: Any, *, is_from_person: bool
-) -> None:
-    answer = make_delivery(answer=given, question=QUESTION).answer
-    assert answer is not None
-    assert (answer.result, answer.answered_by is not None) == (result, is_from_person)
-    assert make_delivery(answer=answer).answer == answer
+def test_only_a_person_has_a_decision(given: Any, decision: str | None, value: Any) -> None:
+    answer = make_delivery(answers={"refund": given}).ask("refund", "approvals", QUESTION)
+    assert (answer.decision, answer.value) == (decision, value)
+    assert (answer.answered_by is None) == (decision is None)
+    with pytest.raises(TypeError, match="decision"):
+        bool(answer)
+
+
+def test_question_without_a_result_raises() -> None:
+    delivery = make_delivery(answers={"refund": {"status": "expired"}})
+    with pytest.raises(AskFailed) as raised:
+        delivery.ask("refund", "approvals", QUESTION)
+    assert (raised.value.name, raised.value.status) == ("refund", "expired")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_handler_that_waits_shows_its_questions_whatever_it_catches(*, is_async: bool) -> None:
+    def handle(delivery):
+        for name in ("first", "second", "third"):
+            with suppress(BaseException):
+                delivery.ask(name, "approvals", {"text": name})
+                delivery.step(name, int)
+        return "done"
+
+    async def handle_async(delivery):
+        return await anyio.to_thread.run_sync(handle, delivery)
+
+    def run(*accepted):
+        delivery = make_delivery(answers=dict.fromkeys(accepted, "accept"))
+        if is_async:
+            return anyio.run(run_handler, handle_async, delivery), delivery
+        return run_handler(handle, delivery), delivery
+
+    result, waiting = run("first")
+    assert (result, get_saved_steps(waiting)) == (None, {"first": 0})
+    assert get_questions(waiting) == {
+        name: {"to": "approvals", "payload": {"text": name}} for name in ("first", "second")
+    }
+    assert run("first", "second", "third")[0] == "done"
+
+
+def test_caught_refusal_is_raised() -> None:
+    def handle(delivery):
+        with suppress(Reject):
+            delivery.step("a", set)
+
+    with pytest.raises(Reject):
+        run_handler(handle, make_delivery())
 
 
 def test_every_method_works_without_a_server() -> None:
@@ -99,10 +133,10 @@ def test_every_method_works_without_a_server() -> None:
         ({"attempts": "2"}, "Pass an integer"),
         ({"priority": "high"}, "priority: expected a number"),
         ({"producer": "shop"}, "Pass a dict"),
-        ({"answer": "approve"}, "accept, edit"),
-        ({"answer": {"total": 3}}, "no field 'total'.*result"),
-        ({"question": QUESTION}, "needs an answer"),
-        ({"answer": "accept", "question": Reject()}, "the handler's Ask"),
+        ({"answers": {"a": "approve"}}, "accept, edit"),
+        ({"answers": {"a": {"total": 3}}}, "no field 'total'.*result"),
+        ({"answers": "accept"}, "Pass a dict"),
+        ({"answer": "accept"}, "answers="),
         ({"stop_reason": "cancel"}, "cancel_requested"),
     ],
 )
@@ -111,10 +145,10 @@ def test_mistake_gets_advice(arguments: dict[str, Any], advice: str) -> None:
         make_delivery(**arguments)
 
 
-def test_hint_for_delivery_ask_names_the_outcome() -> None:
+def test_latest_answer_is_not_available() -> None:
     delivery: Any = make_delivery()
-    with pytest.raises(AttributeError, match=r"return Ask\(to, payload\)"):
-        delivery.ask("approvals", {})
+    with pytest.raises(AttributeError, match=r"delivery\.ask\(name"):
+        _ = delivery.answer
 
 
 @pytest.mark.parametrize(
@@ -125,17 +159,11 @@ def test_hint_for_delivery_ask_names_the_outcome() -> None:
         Outage,
         Reject,
         lambda text: Release(len(text)),
-        lambda text: Ask(text, {}),
-        lambda text: Ask("approvals", {}, title=text),
-        lambda text: Turn(release=Ask("approvals", {"text": text})),
+        lambda text: Turn(release=Outage(text)),
     ],
 )
 def test_outcomes_compare_by_value(build: Callable[[str], object]) -> None:
     assert build("same") == build("same") != build("other")
-
-
-def test_ask_can_still_be_hashed_and_copied() -> None:
-    assert {QUESTION} == {copy.deepcopy(QUESTION)}
 
 
 def test_missing_credentials_fail_on_first_use(

@@ -35,6 +35,13 @@ def is_in_task() -> bool:
     return False
 
 
+def is_cancelling() -> bool:
+    """Return whether the current task of asyncio has been cancelled, even if it has caught that."""
+    with suppress(RuntimeError):
+        return bool((task := asyncio.current_task()) and task.cancelling())
+    return False
+
+
 def call_in_task(function: Callable[[], None]) -> None:
     """Call a function from a callback of the event loop, where AnyIO may not find asyncio's loop."""
 

@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 from restante_agent.callbacks.responses import Response, refuse_request
 
-MAX_BODY_BYTES = 33 * 1024 * 1024
-"""The payload, the steps, the question and the answer can each have up to 8 MiB."""
+MAX_BODY_BYTES = 41 * 1024 * 1024
+"""The payload and the steps can each have 8 MiB. So can a question and its answer, which come twice."""
 _ORIGIN = re.compile(r"^https?://[^/?]*")
 
 AsgiMessage = MutableMapping[str, Any]

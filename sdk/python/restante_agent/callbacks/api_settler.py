@@ -1,4 +1,4 @@
-"""Sending `Ask` and `Turn` through the API. They publish or write, so they need credentials."""
+"""Sending questions and turns through the API. They publish or write, so they need credentials."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
-from restante_agent.types.outcomes import Action, Ask, Outage, Turn
+from restante_agent.types.outcomes import Action, Outage, Turn, Waiting
 from restante_agent.worker import actions
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
@@ -31,10 +31,10 @@ class ApiSettler:
         self._client = client
 
     async def settle(
-        self, runtime: Runtime, delivery: WorkerDelivery, action: Ask | Turn
+        self, runtime: Runtime, delivery: WorkerDelivery, action: Waiting | Turn
     ) -> Outage | None:
         """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
-        name, event_id = type(action).__name__, delivery.event.event_id
+        name, event_id = "Turn" if isinstance(action, Turn) else "question", delivery.event.event_id
         try:
             client = await runtime.call(self.get_client)
             if isinstance(client, AsyncClient):
@@ -48,7 +48,7 @@ class ApiSettler:
             # Members can read an outage, so only the log has details such as the saved logins.
             log.warning("Settling failed event_id=%s error=%s", event_id, error)
             if not _has_lease_ended(error):
-                return Outage(f"The handler returned {name}, {ADD_CREDENTIALS}")
+                return Outage(f"The handler sent a {name}, {ADD_CREDENTIALS}")
         return None
 
     def get_client(self) -> Client | AsyncClient:

@@ -47,6 +47,7 @@ class Deadline:
         # The timestamp is rounded down to a second. A clock that is behind must not add time.
         age = unix_time - (int(headers["webhook-timestamp"]) + 1)
         self._ends_at = min(elapsed_seconds() - age, received_at) + self._timeout
+        self._half_over_at = self._ends_at
         self._timer: Timer | None = None
         self.failure: AttemptFailed | None = None
 
@@ -54,6 +55,11 @@ class Deadline:
     def has_passed(self) -> bool:
         """Whether it is too late to start the handler."""
         return self._ends_at <= elapsed_seconds()
+
+    @property
+    def is_half_over(self) -> bool:
+        """Whether the handler has used half of its time."""
+        return self._half_over_at <= elapsed_seconds()
 
     def start_timer(self, delivery: WorkerDelivery) -> None:
         """Stop a delivery whose handler starts now at the deadline. The server holds it until then."""
@@ -71,6 +77,7 @@ class Deadline:
 
         delivery.on_stop(log_timeout)
         delivery.extend(now + seconds)
+        self._half_over_at = now + seconds / 2
         self._timer = Timer(seconds, delivery.stop, [StopReason.TIMEOUT])
         self._timer.daemon = True
         self._timer.start()

@@ -49,7 +49,7 @@ from restante_agent.errors import ConfigurationError, Stopped
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.types import ClaimedEvent, StopReason
 from restante_agent.types.decoding import decode
-from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Outage, Turn
+from restante_agent.types.outcomes import Action, AttemptFailed, Outage, Turn, Waiting
 from restante_agent.worker import actions
 from restante_agent.worker.agent import await_in_context
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
@@ -84,7 +84,7 @@ class Receiver:
             timeout counts from the time at which the server signed the request.
         secrets: The callback's secrets, newest first. The default is RESTANTE_CALLBACK_SECRET.
             While there is none, each request gets 503 and the log says why.
-        client: The client that saves steps and sends `Ask` and `Turn`. Nothing else needs
+        client: The client that saves steps, asks questions and sends a `Turn`. Nothing else needs
             credentials. The default is ``Client()``, which is created on first use.
         jwks: The server's key set or `make_key_fetcher`, to also verify the server's signature.
         origin: With `jwks`, the public scheme and host of the callback, if a proxy changes them.
@@ -172,17 +172,17 @@ class Receiver:
         if deadline.has_passed:
             return report_outage(_LATE)
         delivery = WorkerDelivery(event)
-        delivery.step_store = CallbackStepSaver(self._api.get_client, runtime)
+        delivery.step_store = CallbackStepSaver(self._api.get_client, runtime, deadline)
         try:
             action = await self._run_handler(runtime, delivery, deadline)
         finally:
             deadline.cancel_timer()
             await delivery.end_steps(is_async=runtime.is_async)
-        if (action := actions.apply_step_rejection(delivery, action)) is None:
+        if (action := actions.apply_interruption(delivery, action)) is None:
             return report_timeout(delivery, deadline.failure)
         if not self._send_traces:
             action = actions.remove_trace(action)
-        if isinstance(action, Ask | Turn):
+        if isinstance(action, Waiting | Turn):
             outage = await self._api.settle(runtime, delivery, action)
             return (b"", 202, {}) if outage is None else build_outcome_response(delivery, outage)
         return build_outcome_response(delivery, action)
@@ -196,7 +196,7 @@ class Receiver:
         try:
             with use_context(context), trace_handler(event) as delivery.traceparent:
                 try:
-                    with actions.log_caught_outcome(event.event_id):
+                    with actions.log_caught_outcome(delivery):
                         result = await self._call_handler(runtime, delivery, deadline)
                 except BaseException as raised:
                     if (result := actions.find_raised_outcome(raised)) is None:

@@ -5,41 +5,51 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import copy_context
 from threading import Thread
+from typing import Any
 
 from restante_agent import errors
 from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent.callbacks.api_settler import ADD_CREDENTIALS
+from restante_agent.callbacks.deadline import Deadline
 from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncClient, Client, run_blocking
 from restante_agent.types import RenewResult, Step, StopReason
-from restante_agent.types.outcomes import Outage
+from restante_agent.types.outcomes import Outage, Release
 from restante_agent.worker import actions
 from restante_agent.worker.delivery import WorkerDelivery
-from restante_agent.worker.steps import Job
+from restante_agent.worker.steps import Job, StepStore
 
 _ATTEMPTS = 10
 _MIN_TIMEOUT_SECONDS = 2.0
 
 
-class CallbackStepSaver:
-    """The `StepStore` of one request. Its jobs block a thread of their own."""
+class CallbackStepSaver(StepStore):
+    """The store of one request. Its jobs block a thread of their own.
 
-    def __init__(self, get_client: Callable[[], Client | AsyncClient], runtime: Runtime) -> None:
+    After a saved step and half of the request's time, it hands the event back instead of starting
+    a step that the timeout could cut off. The next request continues with all of its time.
+    """
+
+    def __init__(
+        self, get_client: Callable[[], Client | AsyncClient], runtime: Runtime, deadline: Deadline
+    ) -> None:
         self._get_client, self._wait = get_client, runtime.make_waiter()
-        self._has_access = False
+        self._deadline, self._has_access, self._has_saved = deadline, False, False
 
     def is_ready(self, delivery: WorkerDelivery) -> bool:
-        return self._has_access and delivery.lease_remaining_ms > 0
+        return self._has_access and delivery.lease_remaining_ms > 0 and not self._must_hand_back()
 
     async def prepare(self, delivery: WorkerDelivery) -> None:
         if not delivery.lease_remaining_ms:
             delivery.stop(StopReason.TIMEOUT)
             return
+        if self._must_hand_back():
+            raise Release(delay_seconds=0)
         try:
             # No lease has generation 0, so this changes nothing. Only the event's own agent is told
             # that the claim is stale.
-            self._renew(delivery, 0, None)
+            self._renew(delivery, 0)
         except errors.StaleClaim as error:
             if error.current_generation not in (None, delivery.generation):
                 delivery.stop(StopReason.LEASE_LOST)
@@ -48,8 +58,12 @@ class CallbackStepSaver:
         self._has_access = True
 
     async def save(self, delivery: WorkerDelivery, step: Step) -> None:
+        run = delivery.unsent_run
         try:
-            if self._renew(delivery, delivery.generation, step).cancel_requested:
+            renewed = self._renew(delivery, delivery.generation, step=step, run=run)
+            delivery.record_step(renewed, run)
+            self._has_saved = True
+            if renewed.cancel_requested:
                 delivery.stop(StopReason.CANCEL_REQUESTED)
         except errors.CONTENT_ERRORS:
             raise
@@ -69,7 +83,10 @@ class CallbackStepSaver:
         run = copy_context().run
         Thread(target=lambda: run(run_blocking, job()), daemon=True, name="restante").start()
 
-    def _renew(self, delivery: WorkerDelivery, generation: int, step: Step | None) -> RenewResult:
+    def _must_hand_back(self) -> bool:
+        return self._has_saved and self._deadline.is_half_over
+
+    def _renew(self, delivery: WorkerDelivery, generation: int, **fields: Any) -> RenewResult:
         # Give up in time to report an outage. A timeout of the callback could use an attempt.
         client, seconds = self._get_client(), delivery.lease_remaining_ms / 1000
         timeout = max(seconds * 0.4 / _ATTEMPTS, _MIN_TIMEOUT_SECONDS)
@@ -79,9 +96,9 @@ class CallbackStepSaver:
         )
         event_id = delivery.event.event_id
         if isinstance(client, AsyncClient):
-            renewed: RenewResult = self._wait(client.renew(event_id, generation, step=step))
+            renewed: RenewResult = self._wait(client.renew(event_id, generation, **fields))
             return renewed
-        return client.renew(event_id, generation, step=step)
+        return client.renew(event_id, generation, **fields)
 
 
 def _make_outage(delivery: WorkerDelivery, error: errors.RestanteError, task: str) -> Outage:

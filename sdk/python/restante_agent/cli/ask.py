@@ -47,7 +47,8 @@ from restante_agent.errors import (
 from restante_agent.resources.ask import DEFAULT_TIMEOUT_SECONDS
 from restante_agent.resources.base import build_body
 from restante_agent.types import Settlement, TurnResult
-from restante_agent.types.outcomes import Ask
+from restante_agent.types.outcomes import Waiting
+from restante_agent.types.publishing import QUESTION_TYPE, build_publication
 from restante_agent.untrusted import encode, fence
 
 EVENT_TIMEOUT_SECONDS = 3.0
@@ -169,7 +170,7 @@ def _warn_if_events_are_held(connection: Connection) -> None:
         )
 
 
-def _build_question(options: dict[str, Any]) -> Ask:
+def _build_question(options: dict[str, Any]) -> Waiting:
     del options["require_person"]  # The event always shows whether a person answered.
     for name, reason in _NOT_WITH_EVENT.items():
         if options.pop(name):
@@ -177,10 +178,13 @@ def _build_question(options: dict[str, Any]) -> Ask:
             raise click.UsageError(f"{option} cannot be combined with --event. {reason}")
     if options["to"] is None:
         raise click.UsageError(f"Provide --to NAME. `{format_command('agents')}` lists the names.")
-    return Ask(**options)
+    to, payload = options.pop("to"), options.pop("payload")
+    return Waiting(build_publication(to, payload, options, QUESTION_TYPE))
 
 
-def _ask_about_event(connection: Connection, lease: Lease, question: Ask, timeout: float) -> None:
+def _ask_about_event(
+    connection: Connection, lease: Lease, question: Waiting, timeout: float
+) -> None:
     """Let a claimed event wait for an answer, and claim it again if the answer comes in time."""
     client = connection.client
     try:
@@ -223,7 +227,7 @@ def _ask_about_event(connection: Connection, lease: Lease, question: Ask, timeou
         print_text(_explain_missing_event(client, lease.event_id))
 
 
-def _send_question(client: Client, event_id: str, question: Ask, generation: int) -> TurnResult:
+def _send_question(client: Client, event_id: str, question: Waiting, generation: int) -> TurnResult:
     """Release an event with a question. Raise StaleClaim if the lease has asked a different one.
 
     A repeated `release` succeeds with any question. A turn's idempotency key detects a different

@@ -37,13 +37,13 @@ from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import (
     Ack,
     AnyRelease,
-    Ask,
     AttemptFailed,
     Outage,
     Reject,
     Release,
+    Waiting,
 )
-from restante_agent.types.publishing import PublicationLike, to_publications
+from restante_agent.types.publishing import PublicationLike, to_publications, to_question
 
 _RESULTS = {
     "ack": types.AckResult,
@@ -175,7 +175,7 @@ class LeaseCalls(Resource[Mode]):
         The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
         pass the reason as `outage` instead (at most 500 characters). The console shows it.
 
-        `ask` is a publication to one recipient. The event then waits for its answer, as with `Ask`.
+        `ask` is a publication to one recipient. The event waits, and its next claim has the `answer`.
         If the question cannot be published, this raises the errors of `publish` and keeps the lease.
 
         Raises:
@@ -186,7 +186,7 @@ class LeaseCalls(Resource[Mode]):
             raise ConfigurationError("Pass only one of error, outage and ask.")
         action: AnyRelease = error or (Release() if outage is None else Outage(outage))
         settlement = types.Settlement(
-            event_id, claim_generation, action if ask is None else Ask(ask), run
+            event_id, claim_generation, action if ask is None else Waiting(to_question(ask)), run
         )
         return build_settle_call(self.session, settlement, delay_seconds=delay_seconds)
 
@@ -220,8 +220,8 @@ class LeaseCalls(Resource[Mode]):
         The first result of a name stays. Without `lease_seconds`, the lease's end does not change.
 
         Raises:
-            PayloadTooLarge: The results of the event's steps together exceed the payload limit.
-            ValidationFailed: The event already has 100 steps.
+            PayloadTooLarge: The event's steps, questions and answers together exceed 8 MiB.
+            ValidationFailed: The event already has 1,000 steps.
             StaleClaim: The lease has ended.
 
         """
@@ -375,7 +375,7 @@ class Leases(Resource[Mode]):
         if settlements and not projects:
             projects = [project or DEFAULT_PROJECT]
         # A question needs a scope in its event's project, which only the server knows.
-        asks = any(isinstance(item.action, Ask) for item in settlements)
+        asks = any(isinstance(item.action, Waiting) for item in settlements)
         request = replace(
             build_create(self._path("inbox/turn"), body, idempotency_key),
             scope=None if asks else get_turn_scope(memory, publications, projects),
@@ -416,8 +416,9 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
             operation, fields = "release", {"delay_seconds": action.delay_seconds, "error": error}
         case Outage(reason, seconds):
             operation, fields = "release", {"delay_seconds": seconds, "outage": {"reason": reason}}
-        case Ask():
-            operation, fields = "release", {"ask": build_body(**action.question.as_json())}
+        case Waiting(question, name, step_name):
+            ask = build_body(**question.as_json(), name=name, step=step_name)
+            operation, fields = "release", {"ask": ask}
         case Reject():
             operation, fields = "reject", {"reason": action.reason}
         case types.Renew(lease_seconds, progress, step):
@@ -435,7 +436,7 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
 
 
 def _keep_answers_exact(claim: types.Claim, response: Response) -> types.Claim:
-    """Return the claim, with the numbers in each `Answer.raw` as they were written."""
+    """Return the claim, with the numbers in each `SavedAnswer.raw` as they were written."""
     if not any(event.answer for event in claim.events):
         return claim
     exact = loads_keeping_numbers(response.content)["events"]

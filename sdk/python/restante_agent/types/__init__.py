@@ -19,6 +19,7 @@ from restante_agent.types.claims import ReleaseResult as ReleaseResult
 from restante_agent.types.claims import Renew as Renew
 from restante_agent.types.claims import RenewResult as RenewResult
 from restante_agent.types.claims import RunReport as RunReport
+from restante_agent.types.claims import SavedAnswer as SavedAnswer
 from restante_agent.types.claims import Settlement as Settlement
 from restante_agent.types.claims import SettleResult as SettleResult
 from restante_agent.types.claims import Step as Step
@@ -39,6 +40,7 @@ from restante_agent.types.memory import MemoryChanges as MemoryChanges
 from restante_agent.types.memory import MemoryEntry as MemoryEntry
 from restante_agent.types.memory import MemoryWrite as MemoryWrite
 from restante_agent.types.outcomes import FailureOutcome as FailureOutcome
+from restante_agent.types.outcomes import Waiting as Waiting
 from restante_agent.types.publishing import CancelResult as CancelResult
 from restante_agent.types.publishing import DirectoryEntry as DirectoryEntry
 from restante_agent.types.publishing import Publication as Publication

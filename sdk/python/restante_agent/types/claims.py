@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, TypedDict
+from typing import TYPE_CHECKING, Any, NoReturn, TypedDict
 
 from restante_agent._internal.logs import log
 from restante_agent.errors import ApiError
@@ -20,8 +20,8 @@ _MAX_RUN_NUMBER = 10**12
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer(ApiObject):
-    """How the question of a handler's `Ask` has ended.
+class SavedAnswer(ApiObject):
+    """How a question of a claimed event has ended, as the server stores it. Handlers get an `Answer`.
 
     Attributes:
         event_id: The ID of the question.
@@ -31,6 +31,9 @@ class Answer(ApiObject):
         answered_by: The person who answered, or None. Check it before you act on an approval.
         question: The payload that was asked. After an erasure, it and `result` are None.
         redriven: Whether the event was redriven after this answer.
+        quarantine_reason: Why the question is quarantined.
+        to: The recipient of a question with a name, as it was given.
+        step: The step whose function has asked it.
 
     """
 
@@ -41,6 +44,35 @@ class Answer(ApiObject):
     answered_by: AnsweredBy | None = None
     question: Mapping[str, Any] | None = None
     redriven: bool = False
+    quarantine_reason: str | None = None
+    to: str | None = None
+    step: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answer:
+    """The answer that `Delivery.ask` returns. A refusal is an answer too, so it has no truth value.
+
+    Attributes:
+        decision: A person's decision: accept, edit, respond or decline. None if an agent answered.
+        value: The accepted or edited proposal, the person's text or choice, or the agent's result.
+        answered_by: The person who answered, or None.
+
+    """
+
+    decision: str | None = None
+    value: Any = field(default=None, repr=False)
+    answered_by: AnsweredBy | None = None
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError(
+            "An answer is neither true nor false, because a refusal is an answer too. Test its"
+            ' decision, as in: if answer.decision in ("accept", "edit").'
+        )
+
+    if TYPE_CHECKING:  # `Delivery.ask` is awaited in async code, which a type checker cannot see.
+
+        def __await__(self) -> Generator[Any, Any, Answer]: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +83,10 @@ class ClaimedEvent(Event):
         claim_generation: Increases with every claim of the event. Settling needs the latest one.
         fence: Increases with every claim of the event's ordering key, and is None without a key.
             Send it with writes to an external resource, which should reject lower numbers.
-        answer: The answer to the event's latest `Ask`, or None if it has not asked.
+        answer: The answer to the event's latest question, for a caller of `Client.release`. It can
+            belong to any question, so a handler must use `Delivery.ask` instead.
+        answers: The answers to the questions that have a name, or None.
+        saved_generation: The claim that last saved a step or asked a question, or 0.
         ordering_gap: How many numbers just before `ordering_sequence` were skipped, because those
             events were quarantined, cancelled or expired.
         description: With `describe`, the event as text for a model. What others wrote is marked.
@@ -63,7 +98,9 @@ class ClaimedEvent(Event):
     fence: int | None = None
     claim_expires_at: datetime | None = None
     lease_remaining_ms: int = 0
-    answer: Answer | None = None
+    answer: SavedAnswer | None = None
+    answers: Mapping[str, SavedAnswer] | None = field(default=None, repr=False)
+    saved_generation: int = 0
     ordering_gap: int = 0
     description: str | None = None
     steps: Mapping[str, Any] | None = field(default=None, repr=False)
@@ -247,13 +284,18 @@ class RejectResult(ApiObject):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RenewResult(ApiObject):
-    """The response to a renewal. If `cancel_requested` is true, stop; an ack is still accepted."""
+    """The response to a renewal. If `cancel_requested` is true, stop; an ack is still accepted.
+
+    After a step, `attempts` and `max_attempts` replace those of the claimed event.
+    """
 
     lease_remaining_ms: int
     claim_expires_at: datetime | None = None
     cancel_requested: bool = False
     superseded: bool = False
     deadline_passed: bool = False
+    attempts: int | None = None
+    max_attempts: int | None = None
     sent_at: float = 0.0
 
 

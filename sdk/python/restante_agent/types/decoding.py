@@ -120,8 +120,15 @@ def _build_decoder(hint: Any) -> Decoder:
     if hint is int:
         return _integer
     if origin is not None and issubclass(origin, Mapping):
-        return lambda value: _expect(dict, value)
+        return _build_mapping_decoder(arguments[1])
     return lambda value: _expect(hint, value)
+
+
+def _build_mapping_decoder(hint: Any) -> Decoder:
+    if not dataclasses.is_dataclass(hint):
+        return lambda value: _expect(dict, value)
+    item = _build_decoder(hint)
+    return lambda value: {key: item(v) for key, v in _expect(dict, value).items()}
 
 
 def _expect(kind: type[T], value: Any) -> T:

@@ -8,18 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
-from typing import Any, Unpack
+from typing import Any
 
 from restante_agent.errors import HandlerExit
 from restante_agent.types.memory import MemoryWrite
-from restante_agent.types.publishing import (
-    QUESTION_TYPE,
-    Publication,
-    PublicationLike,
-    PublishOptions,
-    build_publication,
-    to_question,
-)
+from restante_agent.types.publishing import Publication, PublicationLike
 
 
 class FailureOutcome(StrEnum):
@@ -110,32 +103,21 @@ class Outage(HandlerExit):
         self.args = (self.reason,)
 
 
-@dataclass(init=False, unsafe_hash=True)
-class Ask(HandlerExit):
-    """Return or raise this to ask an agent or a person. The event waits without a lease.
+@dataclass(unsafe_hash=True)
+class Waiting(HandlerExit):
+    """Raised by `Delivery.ask` to end a run that lacks its answer. Handlers should let it propagate.
 
-    When the question ends, a handler gets the event again with `delivery.answer`.
+    The SDK then releases the event with the question.
 
-    >>> if delivery.answer is None:
-    ...     return Ask("approvals", {"text": "Refund this order?"})
-
-    Args:
-        to: The name or ID of an agent or a question inbox, or a whole `Publication`.
-        payload: A JSON object, dataclass or Pydantic model.
-        **fields: Other fields of a `Publication`, except `ordering_key` and `idempotency_key`. By
-            default, the question is in the event's project and expires after seven days.
-
-    Raises:
-        TypeError: A field is unknown, or the payload is not a JSON object.
+    Attributes:
+        name: The question's name. Only `listen` and `Client.release` ask without one.
+        step: The step whose function has asked.
 
     """
 
-    question: Publication = field(hash=False)
-
-    def __init__(
-        self, to: str | PublicationLike, payload: object = None, **fields: Unpack[PublishOptions]
-    ) -> None:
-        self.question = to_question(build_publication(to, payload, fields, QUESTION_TYPE))
+    question: Publication = field(hash=False, repr=False)
+    name: str | None = None
+    step: str | None = None
 
 
 @dataclass(unsafe_hash=True)
@@ -150,7 +132,7 @@ class Reject(HandlerExit):
     reason: str = "The handler rejected the event."
 
 
-AnyRelease = Release | AttemptFailed | Outage | Ask
+AnyRelease = Release | AttemptFailed | Outage | Waiting
 """The outcomes that return an event to the inbox. The API calls each of them a release."""
 Ending = Ack | AnyRelease | Reject
 """The outcomes that only end a lease."""
@@ -166,7 +148,7 @@ class Turn:
 
     Attributes:
         ack: The result. Give at most one of `ack`, `release` and `reject`.
-        release: A `Release`, `AttemptFailed`, `Outage` or `Ask`.
+        release: A `Release`, `AttemptFailed` or `Outage`.
         reject: A `Reject`.
         publish: Publications, or dicts of their fields.
         memory: Values by key in the event's project (None deletes a key), or `MemoryWrite`s.

@@ -28,13 +28,13 @@ from restante_agent.types.outcomes import (
     Ack,
     Action,
     AnyRelease,
-    Ask,
     AttemptFailed,
     Ending,
     Outage,
     Reject,
     Release,
     Turn,
+    Waiting,
 )
 from restante_agent.types.publishing import to_publications
 from restante_agent.worker.delivery import WorkerDelivery
@@ -42,6 +42,7 @@ from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_e
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
 from restante_agent.worker.prefetch import RELEASE_DELAY_SECONDS
 from restante_agent.worker.state import Outcome
+from restante_agent.worker.steps import NameReusedError
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
 MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255
@@ -50,6 +51,7 @@ NO_ROOM_SECONDS = 300
 MAX_RELEASE_SECONDS = 300
 MAX_FREE_CONFLICTS = 8
 """After this many releases, a version conflict uses an attempt, because the version may be wrong."""
+_WAIT_ON_THE_SERVER = "In a handler, use delivery.ask, which waits without using attempts."
 RETRIED_ERRORS = (*errors.TRANSIENT_ERRORS, *errors.ACCESS_ERRORS, errors.IdempotencyInFlight)
 
 
@@ -81,7 +83,7 @@ async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action
 
 def needs_more_scopes(action: Action) -> bool:
     """Return whether an action does more than settle its event."""
-    return isinstance(action, Turn | Ask)
+    return isinstance(action, Turn | Waiting)
 
 
 def get_outcome(action: Action) -> Outcome:
@@ -120,7 +122,7 @@ async def send_action(client: AsyncApi, delivery: WorkerDelivery, action: Action
     )
     if any(getattr(part, "status", None) == "quarantined" for part in parts):
         log_quarantine(event)
-    if isinstance(ending, Ask) and (question_id := getattr(parts[0], "question_id", None)):
+    if isinstance(ending, Waiting) and (question_id := getattr(parts[0], "question_id", None)):
         awaited = (
             "confirmation" if str(ending.question.type).endswith(".confirmation") else "an answer"
         )
@@ -163,7 +165,7 @@ def instantiate_outcome(returned: Any) -> object:
 def find_raised_outcome(error: BaseException) -> Action | None:
     """Return a raised outcome that is no error, or the first in a group that has nothing else."""
     raised = _flatten(error)
-    outcomes = [item for item in raised if isinstance(item, Release | Ask | Reject)]
+    outcomes = [item for item in raised if isinstance(item, Release | Waiting | Reject)]
     return outcomes[0] if len(outcomes) == len(raised) else None
 
 
@@ -180,7 +182,7 @@ def _flatten(error: BaseException) -> list[BaseException]:
 
 
 @contextmanager
-def log_caught_outcome(event_id: str | None) -> Iterator[None]:
+def log_caught_outcome(delivery: WorkerDelivery) -> Iterator[None]:
     """Warn if the handler in the block returns although it has raised an outcome.
 
     The return value still decides, because a handler may catch an `Outage` to try another service.
@@ -191,7 +193,11 @@ def log_caught_outcome(event_id: str | None) -> Iterator[None]:
         yield
     finally:
         errors.created_exits.reset(token)
-    if caught := [outcome for outcome in created if outcome.__traceback__]:
+    event_id = delivery.event.event_id
+    if delivery.interruption is not None:
+        message = "The handler returned after an interruption, which decides event_id=%s cause=%r"
+        log.info(message, event_id, delivery.interruption)
+    elif caught := [outcome for outcome in created if outcome.__traceback__]:
         log.warning(
             "An outcome was raised and caught, so the handler's return value applies"
             " event_id=%s outcome=%s",
@@ -211,9 +217,8 @@ def action_for_result(delivery: WorkerDelivery, result: object) -> Action | None
             return _make_reject(_to_text(result.reason) or Reject.reason)
         case Outage():
             return find_outage(result)
-        case Ask():
-            _json.dumps(result.question.as_json())  # An invalid field must fail only this attempt.
-            return Ask(result.question)
+        case Waiting():
+            return replace(result)  # Without its traceback.
         case Release(delay_seconds=None) if not delivery.stop_reason:
             return Release(min(2 ** min(delivery.earlier_releases, 10), MAX_RELEASE_SECONDS))
         case Release() | AttemptFailed():
@@ -228,7 +233,7 @@ def action_for_error(
     raised = _flatten(error)
     if all(isinstance(item, errors.Stopped) for item in raised):
         return action_for_stop(delivery)
-    if reject := reject_for_loop(error):
+    if reject := reject_for_loop(error) or _reject_for_question(error):
         return reject
     if outage := find_outage(error, outage_errors):
         return outage
@@ -238,7 +243,8 @@ def action_for_error(
     failures = [item for item in raised if isinstance(item, AttemptFailed)]
     if len(failures) == len(raised):
         return _normalize_release(failures[0], trace)
-    return _normalize_release(AttemptFailed(type(error).__name__, _to_text(error)), trace)
+    advice = f" {_WAIT_ON_THE_SERVER}" if isinstance(error, errors.AskTimedOut) else ""
+    return _normalize_release(AttemptFailed(type(error).__name__, _to_text(error) + advice), trace)
 
 
 def handle_error(
@@ -253,12 +259,21 @@ def handle_error(
     return action
 
 
-def apply_step_rejection(delivery: WorkerDelivery, action: Action | None) -> Action | None:
-    """Reject an unfinished event whose step could not be saved, because a retry would repeat it."""
-    rejection = delivery.step_rejection
-    if rejection is None or (action and isinstance(get_ending(action), Ack)):
-        return action
-    return rejection
+def apply_interruption(delivery: WorkerDelivery, action: Action | None) -> Action | None:
+    """Return what to send for a run that has ended. The handler's `action` cannot undo an interruption."""
+    match cause := delivery.interruption:
+        case None:
+            is_rejected = action is not None and isinstance(get_ending(action), Reject)
+            return (is_rejected and delivery.question_to_repeat) or action
+        case Release() | Outage() | Waiting():
+            return action_for_result(delivery, cause)
+        case Reject() | NameReusedError():
+            reason = cause.reason if isinstance(cause, Reject) else f"name_reused: {cause}"
+            log.warning(
+                "The job cannot go on event_id=%s reason=%s", delivery.event.event_id, reason
+            )
+            return _make_reject(reason)
+    return action_for_error(delivery, cause)
 
 
 def remove_trace(action: Action) -> Action:
@@ -293,18 +308,34 @@ def reject_for_loop(error: BaseException) -> Reject | None:
 
     A retry would ask again, which multiplies the work at every level of the chain.
     """
+    found = _find_failed_questions(error, "__cause__", "__context__")
+    return next((_make_reject(item.reason) for item in found if item.is_loop), None)
+
+
+def _reject_for_question(error: BaseException) -> Reject | None:
+    """Return a Reject if `error` is or wraps a failure of `Delivery.ask`, which a retry would repeat."""
+    for item in _find_failed_questions(error, "__cause__"):
+        if item.name is not None:
+            return _make_reject(
+                f"ask_failed: The question {item.name!r} ({item.event_id}) is {item.status} and has no"
+                " result. A redrive asks it again, unless the event has saved a later step or question."
+            )
+    return None
+
+
+def _find_failed_questions(error: BaseException, *links: str) -> Iterator[errors.AskFailed]:
+    """Yield each AskFailed that an exception leads to, through groups and the attributes `links`."""
     pending: list[object] = [error]
     seen: set[int] = set()
     while pending:
         item = pending.pop()
-        if isinstance(item, errors.AskFailed) and item.is_loop:
-            return _make_reject(item.reason)
+        if isinstance(item, errors.AskFailed):
+            yield item
         if isinstance(item, BaseException) and id(item) not in seen:
             seen.add(id(item))
-            pending += (item.__cause__, item.__context__)
+            pending += (getattr(item, link) for link in links)
             with suppress(Exception):  # Only an exception group has members.
                 pending += item.exceptions  # type: ignore[attr-defined]
-    return None
 
 
 def action_for_stop(delivery: WorkerDelivery) -> Action | None:
@@ -428,7 +459,7 @@ def _is_caused_by_content(action: Action, error: errors.ApiError | errors.Invali
         return isinstance(error, errors.CONTENT_ERRORS) and action != Release()
     if isinstance(error, errors.TurnConflict):
         return not error.is_stale
-    if isinstance(action, Ask) and isinstance(error, errors.StaleClaim | errors.NotFound):
+    if isinstance(action, Waiting) and isinstance(error, errors.StaleClaim | errors.NotFound):
         return False
     lacks_scope = isinstance(error, errors.InsufficientScope | errors.InvalidScope)
     return lacks_scope or not isinstance(error, RETRIED_ERRORS)
@@ -475,7 +506,7 @@ def _find_conflict_retry(delivery: WorkerDelivery, error: Exception) -> Release 
 def _release_refused_action(
     action: Action, error: errors.ApiError | errors.InvalidScope
 ) -> AnyRelease:
-    asks = isinstance(get_ending(action), Ask)
+    asks = isinstance(get_ending(action), Waiting)
     cause = error.ask_error if isinstance(error, errors.TurnConflict) else error
     if asks and isinstance(cause, errors.InboxFull):
         return make_outage(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)

@@ -193,7 +193,7 @@ class Agent(_BaseAgent[Client, object]):
         client: A client with the agent's credentials.
         handler: Receives a `Delivery`. It returns a result (any JSON value, dataclass or Pydantic
             model, or None) to acknowledge the event, or an outcome: `AttemptFailed`, `Release`,
-            `Reject`, `Ask`, `Outage` or `Turn`. Any other exception fails the attempt, and the event
+            `Reject`, `Outage` or `Turn`. Any other exception fails the attempt, and the event
             is retried up to the `max_attempts` that its publisher chose.
         concurrency: The number of handler threads, from 1 to 1,000.
         max_waiting: How many handlers may wait in `Client.ask` without counting towards

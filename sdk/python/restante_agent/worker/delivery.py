@@ -6,18 +6,28 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import replace
 from threading import Event, Lock
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, Unpack, overload
 
 from restante_agent import _json
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent.errors import Stopped
-from restante_agent.types import Answer, ClaimedEvent, RunReport, StopReason
+from restante_agent.types import (
+    Answer,
+    ClaimedEvent,
+    PublishOptions,
+    RenewResult,
+    RunReport,
+    StopReason,
+)
 from restante_agent.types.claims import wrap_progress
-from restante_agent.types.outcomes import Reject
+from restante_agent.types.outcomes import Waiting
 from restante_agent.worker.journal import CompletedEvent
-from restante_agent.worker.steps import MemoryStepStore, Steps, StepStore
+from restante_agent.worker.steps import Steps, StepStore
 
+JsonValue: TypeAlias = str | int | float | bool | dict[str, Any] | list[Any] | None
 T = TypeVar("T")
+JsonT = TypeVar("JsonT", str, bool, int, float, dict[str, Any], list[Any])
+"""The types that JSON preserves. A value inside a dict or a list can still change its type."""
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
 _CONFIRM_POLL_SECONDS = 0.25
@@ -61,13 +71,17 @@ class Delivery:
     if not TYPE_CHECKING:  # Type checkers must still report misspelled attributes.
 
         def __getattr__(self, name: str) -> Any:
+            if name in ("answer", "answers"):  # The latest answer can belong to another question.
+                raise AttributeError(
+                    f"A Delivery has no attribute {name!r}. Write"
+                    " answer = delivery.ask(name, to, payload), which returns that question's answer."
+                )
             if not name.startswith("_") and hasattr(ClaimedEvent, name):
                 return getattr(self.event, name)
             raise AttributeError(
                 f"A Delivery has no attribute {name!r}. The data is in delivery.event.payload, the ID"
                 " in delivery.event.event_id, and the attempt number in delivery.event.attempts."
-                " To settle the event, return a result, Release() or Reject(reason). To ask a"
-                " person or an agent, return Ask(to, payload), and then read delivery.answer."
+                " To settle the event, return a result, Release() or Reject(reason)."
             )
 
         def __getitem__(self, key: object) -> Any:
@@ -77,11 +91,6 @@ class Delivery:
     def payload(self) -> Any:
         """The event's payload, which is a JSON object. Treat it as untrusted data."""
         return self.event.payload
-
-    @property
-    def answer(self) -> Answer | None:
-        """The answer to the event's latest `Ask`, or None if it has not asked."""
-        return self.event.answer
 
     @property
     def ordering_gap(self) -> int:
@@ -106,7 +115,7 @@ class Delivery:
 
     @property
     def run(self) -> RunReport | None:
-        """A report for the console, which is sent with the next renewal and the settlement."""
+        """A report for the console, which is sent with the next step, renewal or settlement."""
         if self._run is None or self.generation == self._first_generation:
             return self._run
         return replace(self._run, since_generation=self._first_generation)
@@ -124,9 +133,13 @@ class Delivery:
         return self.stopped
 
     def raise_if_stopped(self) -> None:
-        """Raise `Stopped` if the handler should stop."""
-        if self.stopped:
-            raise Stopped(str(self.stop_reason))
+        """Raise `Stopped` if the handler should stop. A step that calls this then saves nothing."""
+        if not self.stopped:
+            return
+        error = Stopped(str(self.stop_reason))
+        if self._steps is not None and self._steps.interruptions.current_step:
+            self._steps.interruptions.record(error)
+        raise error
 
     def report(self, progress: object) -> None:
         """Record progress for the producer's receipt and for the next attempt of the event.
@@ -153,43 +166,100 @@ class Delivery:
         self._store_progress(plain)
 
     @overload
-    def step(self, name: str, function: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]: ...
+    def step(
+        self, name: str, function: Callable[[], Awaitable[object]], *, result_type: type[T]
+    ) -> Coroutine[Any, Any, T]: ...
     @overload
-    def step(self, name: str, function: Callable[[], T]) -> T: ...
-    def step(self, name: str, function: Callable[[], Any]) -> Any:
+    def step(self, name: str, function: Callable[[], object], *, result_type: type[T]) -> T: ...
+    @overload
+    def step(self, name: str, function: Callable[[], object], *, result_type: object) -> Any: ...
+    @overload
+    def step(  # type: ignore[overload-overlap]
+        self, name: str, function: Callable[[], Awaitable[JsonT]]
+    ) -> Coroutine[Any, Any, JsonT]: ...
+    @overload
+    def step(  # type: ignore[overload-overlap]
+        self, name: str, function: Callable[[], Awaitable[object]]
+    ) -> Coroutine[Any, Any, JsonValue]: ...
+    @overload
+    def step(self, name: str, function: Callable[[], JsonT]) -> JsonT: ...
+    @overload
+    def step(self, name: str, function: Callable[[], object]) -> JsonValue: ...
+    def step(self, name: str, function: Callable[[], Any], *, result_type: Any = None) -> Any:
         """Run `function` once for this event, save its result on the server, and return it.
 
         A later run of the handler gets the saved result without calling the function, also after a
-        crash, a retry, an `Ask` or a redrive. A crash before the save repeats the step.
+        crash, a retry, a question or a redrive. A crash before the save repeats the step.
 
         >>> draft = delivery.step("draft", lambda: model.write(delivery.payload))
-        >>> draft = await delivery.step("draft", lambda: model.write_async(delivery.payload))
+        >>> plan = await delivery.step("plan", make_plan_async, result_type=Plan)
 
-        In async code, await the call. Anywhere else, such as in a thread, it blocks.
+        In async code, await the call. Anywhere else, such as in a thread, it blocks. If the SDK
+        refuses a step, that decides the run's outcome, even if the handler catches the exception.
 
         Args:
-            name: From 1 to 100 characters, and unique in a run. An event can have 100 steps.
+            name: From 1 to 100 characters, and unique in a run. An event can have 1,000 steps.
             function: Takes no arguments. In async code, it may be async or return a coroutine. If
                 it raises an exception, nothing is saved, and the name can be used again.
+            result_type: A type that Pydantic 2 validates the result as, before it is saved.
 
         Returns:
-            The result as plain JSON, also in the first run. For example, a dataclass becomes a dict.
+            The result as a `result_type`. Without one, it is plain JSON, also in the first run. For
+            example, a dataclass becomes a dict.
 
         Raises:
             TypeError: An argument has the wrong type, or blocking code passed an async function.
-            ValueError: The name is invalid or already used, or the event has 100 steps.
+            ValueError: The name is invalid or already used. Or the new result is not a valid
+                `result_type`, which counts as an exception of the function.
             Stopped: The handler should stop, so the function was not called, or the lease was lost.
-            Reject: The result is not JSON, or all results together exceed the payload limit.
+            Reject: The result cannot be saved or no longer fits, or the event has reached a limit.
+            Release: A `Receiver` hands the event back, to continue in a new request.
             Outage: A `Receiver` lacks the agent's credentials, or cannot reach the server.
 
         """
-        if self._has_ended:
+        return self._get_steps().run(name, function, result_type)
+
+    def ask(self, name: str, to: str, payload: object, **fields: Unpack[PublishOptions]) -> Answer:
+        """Ask a person or an agent once for this event, and return the answer.
+
+        Until there is an answer, the run ends here, and the event waits on the server without a
+        lease or an attempt. The handler then starts again, and every later run gets the same answer.
+
+        >>> review = delivery.ask("review", "approvals", {"text": "Send this?", "proposal": draft})
+        >>> if review.decision in ("accept", "edit"):
+        ...     delivery.step("send", lambda: send(review.value))
+
+        In async code, await the call. It also works inside a step's function.
+
+        Args:
+            name: From 1 to 100 characters, and unique in a run. An event can ask 100 questions.
+            to: The name or ID of a question inbox or an agent.
+            payload: A JSON object, dataclass or Pydantic model. Like `to`, it must be the same in
+                every run, so compute it in a step.
+            **fields: Other fields of a `Publication`, except `ordering_key` and `idempotency_key`. By
+                default, the question is in the event's project and expires after seven days.
+
+        Raises:
+            AskFailed: The question is quarantined, cancelled, expired or erased. Unless the handler
+                catches this, the event moves to quarantine.
+            Waiting: There is no answer yet. The event waits even if the handler catches this.
+            Reject: An earlier run has asked something else under this name.
+            TypeError: An argument has the wrong type.
+            ValueError: The name is invalid or already used.
+
+        """
+        answer: Answer = self._get_steps().ask(name, to, payload, fields)
+        return answer
+
+    def _get_steps(self) -> Steps:
+        if self._has_ended or self._step_store is None:
             raise Stopped(str(self.stop_reason or StopReason.LEASE_LOST))
         with self._lock:
             if self._steps is None:
-                store = self._step_store or MemoryStepStore(self.event.steps or {})
-                self._steps, self._step_store = Steps(self, store), store
-        return self._steps.run(name, function)
+                self._steps = Steps(self, self._step_store)
+                if self.stop_reason is not None:
+                    self._steps.interruptions.end_waits()
+            return self._steps
 
     def _store_progress(self, progress: Mapping[str, Any]) -> None:
         self.progress = progress
@@ -214,8 +284,8 @@ class WorkerDelivery(Delivery):
         self.sent_run: RunReport | None = None
         self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
-        questions = 1 if event.answer else 0
-        self.earlier_releases = max(0, event.claim_generation - event.attempts - questions)
+        claims_without_progress = event.claim_generation - event.saved_generation
+        self.earlier_releases = max(0, claims_without_progress - event.attempts)
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000
@@ -246,7 +316,7 @@ class WorkerDelivery(Delivery):
 
     @property
     def step_store(self) -> StepStore | None:
-        """Where `step` saves its results. Without a store, they stay in memory."""
+        """Where `step` saves its results."""
         return self._step_store
 
     @step_store.setter
@@ -259,12 +329,17 @@ class WorkerDelivery(Delivery):
         return self._steps is not None and self._steps.is_waiting
 
     @property
-    def step_rejection(self) -> Reject | None:
-        """The rejection for a step that could not be saved, or None."""
-        return self._steps.rejection if self._steps else None
+    def interruption(self) -> BaseException | None:
+        """The exception with which the SDK has interrupted the run, or None."""
+        return self._steps.interruptions.cause if self._steps else None
+
+    @property
+    def question_to_repeat(self) -> Waiting | None:
+        """The failed question that a redrive lets this run ask again, or None."""
+        return self._steps.question_to_repeat if self._steps else None
 
     def check_steps_awaited(self) -> None:
-        """Raise TypeError if the handler has forgotten to await a step."""
+        """Raise TypeError if the handler has forgotten to await a step or a question."""
         if self._steps is not None:
             self._steps.check_awaited()
 
@@ -272,7 +347,14 @@ class WorkerDelivery(Delivery):
         """Refuse further steps, and wait until those that have started are saved."""
         self._has_ended = True
         if self._steps is not None:
-            await self._steps.finish(self.on_stop, is_async=is_async)
+            await self._steps.finish(is_async=is_async)
+
+    def record_step(self, renewed: RenewResult, run: RunReport | None) -> None:
+        """Apply the response to a step that was sent with `run`. It can forgive earlier failures."""
+        self.sent_run, self.earlier_releases = run or self.sent_run, 0
+        attempts, limit = renewed.attempts, renewed.max_attempts
+        if attempts and (attempts, limit) != (self.event.attempts, self.event.max_attempts):
+            self.event = replace(self.event, attempts=attempts, max_attempts=limit)
 
     def on_stop(self, listener: Callable[[StopReason], None]) -> None:
         """Call `listener` once when the handler should stop, or now if it already should."""
@@ -319,6 +401,8 @@ class WorkerDelivery(Delivery):
             listeners, self._listeners = self._listeners, []
         if self._stop_event is not None:
             self._stop_event.set()
+        if self._steps is not None:
+            self._steps.interruptions.end_waits()
         for listener in listeners:
             listener(reason)
 

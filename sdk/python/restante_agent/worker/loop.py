@@ -216,7 +216,7 @@ class Worker:
             action = Ack(completed.result) if completed else await self._run_handler(delivery)
         finally:
             await delivery.end_steps(is_async=self._runtime.is_async)
-        action = actions.apply_step_rejection(delivery, action)
+        action = actions.apply_interruption(delivery, action)
         if action := self._update_outage(delivery, start, action):
             action = action if self._config.send_traces else actions.remove_trace(action)
             await self._settler.settle(delivery, action, known=bool(completed))
@@ -448,7 +448,7 @@ class Worker:
                         trace_handler(delivery.event) as delivery.traceparent,
                     ):
                         try:
-                            with actions.log_caught_outcome(delivery.event.event_id):
+                            with actions.log_caught_outcome(delivery):
                                 result = self._handler(delivery)
                                 if self._runtime.is_async and inspect.isawaitable(result):
                                     result = await result

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from restante_agent._internal.logs import log
 from restante_agent.errors import RestanteError
-from restante_agent.types.outcomes import Ack, Ask, AttemptFailed, Ending, Outage
+from restante_agent.types.outcomes import Ack, AttemptFailed, Ending, Outage, Waiting
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import WorkerDelivery
 
@@ -110,7 +110,9 @@ class OutageWait:
         self._reports.pop(delivery.event.event_id, None)
         if not self.is_active:
             return
-        did_work = isinstance(ending, Ack | Ask) and not (delivery.skipped or delivery.completed)
+        did_work = isinstance(ending, Ack | Waiting) and not (
+            delivery.skipped or delivery.completed
+        )
         if did_work and start.step == self._step:
             self._recover()
         elif delivery is self.probe:

@@ -194,7 +194,12 @@ class WorkerState:
             log.info("Resumed event_id=%s generation=%d", event.event_id, generation)
         delivery.claim_id, delivery.sent_run, delivery.has_blocked = claim.claim_id, None, False
         delivery.event = replace(
-            delivery.event, claim_generation=generation, fence=event.fence, steps=event.steps
+            delivery.event,
+            claim_generation=generation,
+            fence=event.fence,
+            steps=event.steps,
+            attempts=event.attempts,
+            max_attempts=event.max_attempts,
         )
         self.leases.extend(delivery, since=claim.sent_at, remaining_seconds=seconds)
 

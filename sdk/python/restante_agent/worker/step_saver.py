@@ -13,11 +13,11 @@ from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import choose_retry_delay
 from restante_agent.worker.state import WorkerState
-from restante_agent.worker.steps import Job
+from restante_agent.worker.steps import Job, StepStore
 
 
-class StepSaver:
-    """The `StepStore` of a worker. It retries until the lease is lost or the worker is closed."""
+class StepSaver(StepStore):
+    """The store of a worker. It retries until the lease is lost or the worker is closed."""
 
     def __init__(
         self,
@@ -69,8 +69,9 @@ class StepSaver:
     async def _send(self, delivery: WorkerDelivery, step: Step, failures: int) -> bool:
         """Try to save a step. After a failure, wait until a retry is due, and return False."""
         state, event_id, generation = self._state, delivery.event.event_id, delivery.generation
+        run = delivery.unsent_run
         try:
-            renewed = await self._client.renew(event_id, generation, step=step)
+            renewed = await self._client.renew(event_id, generation, step=step, run=run)
         except errors.CONTENT_ERRORS:
             raise
         except errors.RestanteError as error:
@@ -85,6 +86,8 @@ class StepSaver:
             await self._wait(delivery, delay, lambda: delivery.generation != generation)
             return False
         state.downtime.record_success()
+        with state.changed:
+            delivery.record_step(renewed, run)
         if renewed.cancel_requested:
             delivery.stop(StopReason.CANCEL_REQUESTED)
         return True

@@ -1,15 +1,18 @@
-"""The steps of one run of a handler, which `Delivery.step` describes.
+"""The steps and questions of one run of a handler, which `Delivery.step` and `Delivery.ask` describe.
 
 `Steps` has the rules, and a `StepStore` does the I/O for a worker, a receiver or a unit test. The
 store works in the background, so that cancelling a handler does not discard a finished result.
+Every refusal interrupts the run (see `interruptions`).
 """
 
 from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections import ChainMap
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from concurrent.futures import Future
+from contextlib import contextmanager
 from functools import partial
 from threading import Lock
 from typing import Any, NoReturn, Protocol
@@ -18,30 +21,42 @@ import anyio
 
 from restante_agent import _json, errors
 from restante_agent._internal.checks import is_async_function
-from restante_agent._internal.event_loops import is_in_task, wait_until_done
-from restante_agent._internal.logs import log
+from restante_agent._internal.event_loops import is_cancelling, is_in_task, wait_until_done
 from restante_agent.client import run_blocking
-from restante_agent.types import ClaimedEvent, Step, StopReason
-from restante_agent.types.outcomes import Action, Reject
+from restante_agent.types import Answer, ClaimedEvent, SavedAnswer, Step, StopReason
+from restante_agent.types.outcomes import Action, Waiting
+from restante_agent.types.publishing import QUESTION_TYPE, build_publication
+from restante_agent.worker import questions
+from restante_agent.worker.interruptions import Interruptions, RunningStep
+from restante_agent.worker.step_results import (
+    MAX_STEPS,
+    ResultFormat,
+    describe_refusal,
+    describe_step_limit,
+)
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 
-MAX_STEPS, MAX_NAME_LENGTH = 100, 100
-DEFAULT_LIMIT_BYTES = 256 * 1024
-
+MAX_NAME_LENGTH = 100
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-_INVALID_TYPE = re.compile(r" has type (\w+), which JSON cannot represent;[^;]*$")
-_STORE_ELSEWHERE = "Return less, or store the result elsewhere and return its URL."
-_RETURN_JSON = (
-    "Return dicts, lists, valid Unicode strings, finite numbers, dataclasses or Pydantic models, nested"
-    f" at most {_json.MAX_DEPTH} levels deep. The agent's log has the details."
-)
+
+
+class NameReusedError(ValueError):
+    """A run has used a name twice. A retry could hide that, so the event moves to quarantine."""
+
+    def __init__(self, kind: str, name: str) -> None:
+        super().__init__(
+            f"The {kind} name {name!r} is already used in this run. Give each {kind} its own name. In"
+            f' a loop, add the item\'s ID, as in f"mail-{{mail.id}}". An index is safe only if the'
+            " list comes from a step."
+        )
 
 
 class StepDelivery(Protocol):
     """The part of a `Delivery` that its steps use."""
 
     event: ClaimedEvent
+    stop_reason: StopReason | None
 
     def raise_if_stopped(self) -> None: ...
 
@@ -53,37 +68,39 @@ class StepStore(Protocol):
         """Return whether a step may start without a call of `prepare`."""
 
     async def prepare(self, delivery: Any) -> None:
-        """Wait until a step may start, or until the handler should stop."""
+        """Wait until a step may start or the handler should stop, or raise a `HandlerExit`."""
 
     async def save(self, delivery: Any, step: Step) -> None:
         """Save a step. Raises one of `CONTENT_ERRORS` if it is refused, or else a `HandlerExit`."""
+
+    def find_answer(self, delivery: Any, asked: Waiting) -> SavedAnswer | None:
+        """Return the answer that is saved under a question's name."""
+        answers: Mapping[str, SavedAnswer] = delivery.event.answers or {}
+        return answers.get(asked.name or "")
 
     def stop_if_shutting_down(self, delivery: Any) -> None:
         """Stop a handler between two steps if a shutdown could cut off the next one."""
 
     def get_grace_seconds(self, delivery: Any) -> float:
-        """Return how long a step may go on after its handler has ended."""
+        """Return how long to wait for a step that may never end."""
 
     def start(self, job: Job) -> None:
         """Run a job that calls `prepare` or `save` in the background. Any thread may call this."""
 
 
 class Steps:
-    """The steps that one run has started, read or saved.
-
-    Attributes:
-        rejection: Set once a result could not be saved.
-
-    """
+    """The steps and questions that one run has started, read or saved."""
 
     def __init__(self, delivery: StepDelivery, store: StepStore) -> None:
         self._delivery, self._store, self._lock = delivery, store, Lock()
-        self._used: set[str] = set()
-        self._unfinished = self._running_functions = 0
-        self._all_ended: Future[None] | None = None
+        self.interruptions = Interruptions(partial(store.get_grace_seconds, delivery))
+        self._used: set[tuple[str, str]] = set()
+        self._counted = set(delivery.event.steps or ())  # The steps that are saved or running.
+        self._running_functions = 0
+        self._new_results: dict[str, Any] = {}
+        self._redriven_question: Waiting | None = None
         self._pending: set[Future[None]] = set()
         self._coroutines: list[tuple[str, Coroutine[Any, Any, Any]]] = []
-        self.rejection: Reject | None = None
 
     @property
     def is_waiting(self) -> bool:
@@ -91,171 +108,208 @@ class Steps:
         with self._lock:
             return bool(self._pending) and not self._running_functions
 
-    def run(self, name: str, function: Callable[[], Any]) -> Any:
+    @property
+    def question_to_repeat(self) -> Waiting | None:
+        """The question to ask again instead of rejecting a redriven event for the same cause."""
+        return None if self._new_results else self._redriven_question
+
+    def run(self, name: str, function: Callable[[], Any], result_type: Any) -> Any:
         """Return the step's result, or in an async task a coroutine that returns it."""
-        check_name(name)
-        if not callable(function):
-            raise TypeError(
-                f"The step {name!r} needs a function, but got a value of type"
-                f" {type(function).__name__}. Write delivery.step({name!r}, lambda: ...)."
-            )
-        if not is_in_task():
-            if is_async_function(function):
+        with self._refusing():
+            check_name("step", name)
+            if not callable(function):
+                raise TypeError(
+                    f"The step {name!r} needs a function, but got a value of type"
+                    f" {type(function).__name__}. Write delivery.step({name!r}, lambda: ...)."
+                )
+            if is_async_function(function) and not is_in_task():
                 _refuse_async_function(name)
-            return run_blocking(self._run(name, function, is_async=False))
-        coroutine = self._run(name, function, is_async=True)
-        self._coroutines.append((name, coroutine))
-        return coroutine
+            form = ResultFormat(name, result_type)
+        return self._start(
+            f"delivery.step({name!r}, ...)", partial(self._run, name, function, form)
+        )
+
+    def ask(self, name: str, to: str, payload: object, fields: Mapping[str, Any]) -> Any:
+        """Return the question's answer, or in an async task a coroutine that returns it."""
+        with self._refusing():
+            check_name("question", name)
+            if not isinstance(to, str):
+                raise TypeError(
+                    f"The question {name!r} needs the name or ID of one recipient, not a value of type"
+                    f' {type(to).__name__}. Write delivery.ask({name!r}, "approvals", {{"text": ...}}).'
+                )
+            asked = Waiting(build_publication(to, payload, fields, QUESTION_TYPE), name)
+            _json.dumps(asked.question.as_json())
+        return self._start(f"delivery.ask({name!r}, ...)", partial(self._ask, asked))
 
     def check_awaited(self) -> None:
-        """Raise TypeError if the handler has created a step that never started."""
+        """Raise TypeError if the handler has created a step or a question that never started."""
         forgotten = [
-            (name, coroutine)
-            for name, coroutine in self._coroutines
+            (call, coroutine)
+            for call, coroutine in self._coroutines
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
         ]
         for _, coroutine in forgotten:
             coroutine.close()
         if forgotten:
-            name = forgotten[0][0]
+            call = forgotten[0][0]
             raise TypeError(
-                f"The step {name!r} was never awaited, so it did not run. In async code, write"
-                f" await delivery.step({name!r}, ...)."
+                f"{call} was never awaited, so it did not run. In async code, write await {call}."
             )
 
-    async def finish(
-        self, on_stop: Callable[[Callable[[Any], None]], None], *, is_async: bool
-    ) -> None:
+    async def finish(self, *, is_async: bool) -> None:
         """Give the steps that the handler has left behind time to end, and wait for their saves.
 
         For example, `asyncio.gather` leaves the other steps running when one of them fails.
-        `on_stop` registers a listener, so that a stop ends the wait for them.
         """
-        with self._lock:
-            all_ended = self._all_ended = Future() if self._unfinished else None
         try:
-            if all_ended is not None:
-                on_stop(lambda _: self._stop_waiting())
-                seconds = self._store.get_grace_seconds(self._delivery)
-                await wait_until_done(all_ended, is_async=is_async, timeout_seconds=seconds)
+            await self.interruptions.wait_for_steps(is_async=is_async)
         finally:
             await self._wait_for_saves(is_async=is_async)
 
-    def _stop_waiting(self) -> None:
-        """Let `finish` wait for no further function."""
-        with self._lock:
-            all_ended, self._all_ended = self._all_ended, None
-        if all_ended is not None:
-            all_ended.set_result(None)
+    def _start(self, call: str, work: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
+        if not is_in_task():
+            return run_blocking(work(is_async=False))
+        coroutine = work(is_async=True)
+        self._coroutines.append((call, coroutine))
+        return coroutine
 
-    async def _wait_for_saves(self, *, is_async: bool) -> None:
-        """Wait until each finished step is saved or cannot be, even during a cancellation."""
-        with self._lock:
-            pending = list(self._pending)
-        for future in pending:
-            if is_async:
-                with anyio.CancelScope(shield=True):
-                    await wait_until_done(future, is_async=True)
-            else:
-                await wait_until_done(future, is_async=False)
-
-    async def _run(self, name: str, function: Callable[[], Any], *, is_async: bool) -> Any:
-        self._reserve(name)
+    @contextmanager
+    def _refusing(self) -> Iterator[None]:
+        """Interrupt the run if the block finds a mistake in the handler's call."""
         try:
-            return await self._run_reserved(name, function, is_async=is_async)
-        finally:
-            with self._lock:
-                self._unfinished -= 1
-                was_last = not self._unfinished
-            if was_last:
-                self._stop_waiting()
+            yield
+        except Exception as error:
+            self.interruptions.record(error)
+            raise
 
-    async def _run_reserved(self, name: str, function: Callable[[], Any], *, is_async: bool) -> Any:
+    async def _ask(self, asked: Waiting, *, is_async: bool) -> Answer:
+        await self.interruptions.raise_if_interrupted(is_async=is_async)
+        name = asked.name or ""
+        self._use_name("question", name)
+        if step := self.interruptions.current_step:
+            asked.step = step.name
+        if (saved := self._store.find_answer(self._delivery, asked)) is None:
+            reason = self._delivery.stop_reason
+            refusal = asked if reason is None else errors.Stopped(str(reason))
+            await self.interruptions.interrupt(refusal, is_async=is_async)
+        if mismatch := questions.find_mismatch(asked, saved):
+            may_repeat = saved.redriven and not self._new_results
+            await self.interruptions.interrupt(asked if may_repeat else mismatch, is_async=is_async)
+        try:
+            return questions.read_answer(name, saved)
+        except errors.AskFailed:
+            self._redriven_question = asked if saved.redriven else self._redriven_question
+            raise
+
+    async def _run(
+        self, name: str, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
+    ) -> Any:
+        await self.interruptions.raise_if_interrupted(is_async=is_async)
+        self._use_name("step", name)
+        with self.interruptions.running(name) as step:
+            try:
+                return await self._run_step(step, function, form, is_async=is_async)
+            except BaseException as error:
+                reason = self._delivery.stop_reason
+                if reason and not isinstance(
+                    error, Exception | Action
+                ):  # The stop has cancelled it.
+                    self.interruptions.record(errors.Stopped(str(reason)))
+                raise
+
+    async def _run_step(
+        self, step: RunningStep, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
+    ) -> Any:
+        name, guard = step.name, partial(self._interrupt_on_exit, is_async=is_async)
+        result = None
         try:
             if name not in self._get_saved():
-                await self._wait_for_lease(is_async=is_async)
-            if name in self._get_saved():  # It can also arrive with a resumed lease.
-                return _copy(self._get_saved()[name])
-            result = await self._call(name, function, is_async=is_async)
+                await guard(self._prepare(name, is_async=is_async))
+            if name not in self._get_saved():  # It can also arrive with a resumed lease.
+                result = form.validate(await self._call(step, function, is_async=is_async))
         except BaseException:
-            with self._lock:
-                self._used.remove(name)
+            self._free_names(step)
             raise
-        step = Step(name=name, result=self._convert(name, result))
-        await self._run_in_store(partial(self._save, step), is_async=is_async)
-        return _copy(self._get_saved().get(name, step["result"]))
+        return await guard(self._keep(name, result, form, is_async=is_async))
 
-    def _get_saved(self) -> Mapping[str, Any]:
-        return self._delivery.event.steps or {}
+    async def _interrupt_on_exit(self, work: Awaitable[Any], *, is_async: bool) -> Any:
+        """Await the SDK's own part of a step, in which every `HandlerExit` is an interruption."""
+        try:
+            return await work
+        except errors.HandlerExit as refusal:
+            await self.interruptions.interrupt(refusal, is_async=is_async)
 
-    def _reserve(self, name: str) -> None:
-        with self._lock:
-            if name in self._used:
-                raise ValueError(
-                    f"The step name {name!r} is already used in this run. Give each step its own"
-                    ' name. In a loop, add the loop\'s index, as in f"page-{index}".'
-                )
-            saved = self._get_saved()
-            if name not in saved and len(self._used.union(saved)) >= MAX_STEPS:
-                raise ValueError(
-                    f"The step {name!r} cannot start, because an event can have at most {MAX_STEPS}"
-                    " steps. Do more work in each step, or split the work into several events."
-                )
-            self._used.add(name)
-            self._unfinished += 1
-
-    async def _wait_for_lease(self, *, is_async: bool) -> None:
+    async def _prepare(self, name: str, *, is_async: bool) -> None:
+        """Wait until a new step may start."""
         delivery = self._delivery
+        with self._lock:
+            if len(self._counted) >= MAX_STEPS:
+                raise describe_step_limit(name)
+            self._counted.add(name)
         if not self._running_functions:
             self._store.stop_if_shutting_down(delivery)
         while True:
             delivery.raise_if_stopped()
             if self._store.is_ready(delivery):
-                return
+                return await self.interruptions.raise_if_interrupted(is_async=is_async)
             await self._run_in_store(partial(self._store.prepare, delivery), is_async=is_async)
 
-    async def _call(self, name: str, function: Callable[[], Any], *, is_async: bool) -> Any:
+    async def _call(self, step: RunningStep, function: Callable[[], Any], *, is_async: bool) -> Any:
+        """Return the result of a step's function, unless that has caught an interruption."""
         with self._lock:
             self._running_functions += 1
         try:
             result = function()
-            if not inspect.isawaitable(result):
-                return result
-            if is_async:
-                return await result
-            if inspect.iscoroutine(result):
-                result.close()
-            _refuse_async_function(name)
+            if inspect.isawaitable(result) and is_async:
+                result = await result
+                if is_cancelling():
+                    self._delivery.raise_if_stopped()
         finally:
             with self._lock:
                 self._running_functions -= 1
+        if inspect.isawaitable(result) and not is_async:
+            if inspect.iscoroutine(result):
+                result.close()
+            with self._refusing():
+                _refuse_async_function(step.name)
+        if step.is_interrupted and (cause := self.interruptions.cause):
+            await self.interruptions.interrupt(cause, is_async=is_async)
+        return result
 
-    def _convert(self, name: str, result: Any) -> Any:
-        if isinstance(result, Action):  # As a dict, it would complete the event if it is returned.
-            raise self._reject(
-                f"step_invalid: The step {name!r} returned {type(result).__name__}, which is an"
-                " outcome and cannot be saved. Return it from the handler, outside the step."
-            )
-        try:
-            return _json.to_json_value(result, "result")
-        except ValueError as error:
-            # The error names the result's keys, which the sender must not read.
-            found = _INVALID_TYPE.search(str(error))
-            detail = f", because it has a value of type {found[1]}" if found else ""
-            reason = f"step_invalid: The result of the step {name!r} is not JSON{detail}."
-            raise self._reject(f"{reason} {_RETURN_JSON}", error) from error
+    async def _keep(self, name: str, result: Any, form: ResultFormat, *, is_async: bool) -> Any:
+        """Save a result unless the step has one. Return the saved result."""
+        if name not in self._get_saved():
+            save = partial(self._save, Step(name=name, result=form.dump(result)))
+            await self._run_in_store(save, is_async=is_async)
+        return form.load(self._get_saved()[name])
 
     async def _save(self, step: Step) -> None:
         try:
             await self._store.save(self._delivery, step)
         except errors.CONTENT_ERRORS as error:
-            raise self._reject(_describe_refusal(step, error)) from error
+            refusal = describe_refusal(step, error)
+            self.interruptions.record(refusal)  # The handler may no longer wait for the step.
+            raise refusal from error
+        self._new_results[step["name"]] = step["result"]
 
-    def _reject(self, reason: str, cause: Exception | None = None) -> Reject:
-        event_id, detail = self._delivery.event.event_id, f" error={cause}" if cause else ""
-        log.warning("A step cannot be saved event_id=%s reason=%s%s", event_id, reason, detail)
-        self.rejection = self.rejection or Reject(reason)
-        return Reject(reason)
+    def _get_saved(self) -> Mapping[str, Any]:
+        return ChainMap(self._delivery.event.steps or {}, self._new_results)  # type: ignore[arg-type]
+
+    def _use_name(self, kind: str, name: str) -> None:
+        with self._refusing(), self._lock:
+            if (kind, name) in self._used:
+                raise NameReusedError(kind, name)
+            self._used.add((kind, name))
+        if step := self.interruptions.current_step:
+            step.names.append((kind, name))
+
+    def _free_names(self, step: RunningStep) -> None:
+        """Let the handler call a step again that has failed, with the calls in its function."""
+        with self._lock:
+            self._used -= {("step", step.name), *step.names}
+            if step.name not in self._get_saved():
+                self._counted.discard(step.name)
 
     async def _run_in_store(self, work: Callable[[], Awaitable[None]], *, is_async: bool) -> None:
         future: Future[None] = Future()
@@ -275,58 +329,40 @@ class Steps:
         with self._lock:
             self._pending.add(future)
         try:
-            self._store.start(job)
+            with self._refusing():
+                self._store.start(job)
         except Exception:  # For example, the process cannot start another thread.
             with self._lock:
                 self._pending.discard(future)
             raise
         await wait_until_done(future, is_async=is_async)
-        future.result()
+        with self._refusing():
+            future.result()
 
-
-class MemoryStepStore:
-    """Keeps the steps of a delivery that has no server, within the server's default limit."""
-
-    def __init__(self, saved: Mapping[str, Any]) -> None:
-        self.saved, self._lock = dict(saved), Lock()
-
-    def is_ready(self, delivery: StepDelivery) -> bool:
-        return True
-
-    async def prepare(self, delivery: StepDelivery) -> None:
-        pass
-
-    async def save(self, delivery: StepDelivery, step: Step) -> None:
+    async def _wait_for_saves(self, *, is_async: bool) -> None:
+        """Wait until each finished step is saved or cannot be, even during a cancellation."""
         with self._lock:
-            results = [*self.saved.values(), step["result"]]
-            if sum(len(_json.dumps(result)) for result in results) > DEFAULT_LIMIT_BYTES:
-                problem = {"pointer": "/step/result", "limit_bytes": DEFAULT_LIMIT_BYTES}
-                raise errors.build_api_error(problem, status=413)
-            self.saved[step["name"]] = step["result"]
-
-    def stop_if_shutting_down(self, delivery: StepDelivery) -> None:
-        pass
-
-    def get_grace_seconds(self, delivery: StepDelivery) -> float:
-        return 0
-
-    def start(self, job: Job) -> None:
-        run_blocking(job())
+            pending = list(self._pending)
+        for future in pending:
+            if is_async:
+                with anyio.CancelScope(shield=True):
+                    await wait_until_done(future, is_async=True)
+            else:
+                await wait_until_done(future, is_async=False)
 
 
-def check_name(name: object) -> None:
-    """Raise TypeError or ValueError unless the server accepts `name` for a step."""
+def check_name(kind: str, name: object) -> None:
+    """Raise TypeError or ValueError unless the server accepts `name` for a step or a question."""
     if not isinstance(name, str):
         raise TypeError(
-            f"A step's name must be a string, not {type(name).__name__}. Write"
-            ' delivery.step("name", function).'
+            f"A {kind}'s name must be a string, not {type(name).__name__}. It is the first argument."
         )
     if not 1 <= len(name) <= MAX_NAME_LENGTH:
         raise ValueError(
-            f"A step's name must have 1 to {MAX_NAME_LENGTH} characters, but it has {len(name)}."
+            f"A {kind}'s name must have 1 to {MAX_NAME_LENGTH} characters, but it has {len(name)}."
         )
     if _SURROGATE.search(name):
-        raise ValueError(f"The step name {name!r} has a lone surrogate. Use valid Unicode.")
+        raise ValueError(f"The {kind} name {name!r} has a lone surrogate. Use valid Unicode.")
 
 
 def _refuse_async_function(name: str) -> NoReturn:
@@ -335,42 +371,3 @@ def _refuse_async_function(name: str) -> NoReturn:
         f" Await the step in an async handler, or write delivery.step({name!r}, lambda:"
         " asyncio.run(...))."
     )
-
-
-def _describe_refusal(step: Step, error: errors.ApiError) -> str:
-    """Return the reason for a rejection. It omits the server's text, which can quote the result."""
-    name = step["name"]
-    if isinstance(error, errors.PayloadTooLarge):
-        size = len(_json.dumps(step["result"]))
-        # Without a pointer, `limit_bytes` is the limit for the whole request.
-        limit = error.member("limit_bytes") if error.member("pointer") else None
-        cause = (
-            "a proxy refuses a request of that size"
-            if error.slug == errors.PROXY_LIMIT
-            else "together with the event's earlier steps, it must fit into the server's payload limit"
-            + (f" of {limit} bytes" if limit else " (256 KiB by default)")
-        )
-        return (
-            f"step_too_large: The result of the step {name!r} has {size} bytes, but {cause}."
-            f" {_STORE_ELSEWHERE}"
-        )
-    details = error.errors if isinstance(error, errors.ValidationFailed) else ()
-    pointers = {item.get("pointer") for item in details}
-    if "/step" in pointers:
-        return (
-            f"step_unsupported: The step {name!r} cannot be saved, because the server is older than"
-            " this SDK. Upgrade the server, and then redrive the event."
-        )
-    if "/step/name" in pointers:
-        return (
-            f"step_invalid: The step {name!r} cannot be saved, because an event can have at most"
-            f" {MAX_STEPS} steps. Do more work in each step."
-        )
-    return (
-        f"step_invalid: The server refused the result of the step {name!r}. Return JSON with less"
-        " nesting and smaller numbers, or store the result elsewhere and return its URL."
-    )
-
-
-def _copy(value: Any) -> Any:
-    return _json.loads(_json.dumps(value))

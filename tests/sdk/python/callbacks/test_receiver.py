@@ -18,7 +18,6 @@ from restante.callbacks.challenge import new_challenge
 from restante.callbacks.delivery.signing import standard_signature
 from restante.callbacks.secrets import compute_challenge_response
 from restante_agent import (
-    Ask,
     AskFailed,
     AttemptFailed,
     Client,
@@ -285,22 +284,22 @@ def test_origin_replaces_the_host_of_a_proxy() -> None:
     assert receiver.respond("POST", f"http://backend:5000{TARGET}", headers, body)[1] == 200
 
 
-@pytest.mark.parametrize("action", [Ask("approvals", {}), Turn()])
+@pytest.mark.parametrize("handler", [lambda d: d.ask("a", "approvals", {}), lambda _: Turn()])
 def test_missing_credentials_are_an_outage_with_the_remedy(
-    post: Post, action: object, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    post: Post, handler: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.delenv("RESTANTE_CLIENT_SECRET", raising=False)
     monkeypatch.setenv("RESTANTE_STATE_DIR", str(tmp_path))
-    response = deliver(lambda _: action, post)
+    response = deliver(handler, post)
     assert response.status_code == 503
     assert "Set RESTANTE_URL" in response.json()["outage"]["reason"]
 
 
 def test_unavailable_api_is_an_outage(post: Post, client: Client, inbox: FakeInbox) -> None:
     inbox.before = lambda *_: problem(503, "overloaded")
-    response = deliver(lambda _: Ask("approvals", {}), post, client=client)
+    response = deliver(lambda d: d.ask("a", "approvals", {}), post, client=client)
     assert response.status_code == 503
-    assert "could not send the handler's Ask" in response.json()["outage"]["reason"]
+    assert "could not send the handler's question" in response.json()["outage"]["reason"]
 
 
 def test_example_takes_its_secret_from_the_environment(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -10,6 +11,8 @@ import httpx2
 import pytest
 
 from restante_agent import AsyncClient, Client, Delivery
+from restante_agent._internal.clock import elapsed_seconds
+from restante_agent.callbacks import deadline
 from tests.sdk.python.callbacks.requests import Post, deliver, post_to_asgi, post_to_flask
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, BASE, SECRET, problem
@@ -106,3 +109,33 @@ def test_caught_rejection_replaces_a_failure(client: Client, event: Any) -> None
             raise KeyError
 
     assert deliver(handle, event=event, client=client).json()["reason"].startswith("step_invalid")
+
+
+@pytest.mark.parametrize("post", [post_to_flask, post_to_asgi])
+def test_job_is_handed_back_after_a_step_and_half_of_its_time(
+    inbox: FakeInbox, client: Client, event: Any, post: Post, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    passed, started = [0], []
+    monkeypatch.setattr(deadline, "elapsed_seconds", lambda: elapsed_seconds() + sum(passed))
+
+    def handle_slowly(delivery: Delivery) -> str:
+        passed.append(waited)
+        for name in "abcd":
+            with suppress(BaseException):
+                delivery.step(name, lambda: passed.append(21) or started.append(name))  # noqa: B023
+        return "done"
+
+    for waited, expected in ((0, ["a", "b"]), (31, ["a", "b", "c"])):  # noqa: B007
+        response = deliver(handle_slowly, post, event, client=client)
+        assert (response.status_code, response.json()) == (409, {"delay_seconds": 0})
+        assert started == expected
+        event, passed[:] = event | {"steps": inbox.rows[event["event_id"]].event["steps"]}, [0]
+
+
+def test_caught_outage_is_still_reported(event: Any) -> None:
+    def catch_all(delivery: Delivery) -> str:
+        with suppress(BaseException):
+            handle(delivery)
+        return "done"
+
+    assert "needs the credentials" in deliver(catch_all, event=event).json()["outage"]["reason"]

@@ -1,4 +1,4 @@
-"""`Ask`, `reference` and `ordering_gap` in the workers of both SDKs, with a real server."""
+"""`delivery.ask`, `reference` and `ordering_gap` in the workers of both SDKs, with a real server."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from uuid import uuid4
 
 import pytest
 
-from restante_agent import Agent, Ask, AsyncAgent, AttemptFailed, Client, Delivery, Turn
-from restante_agent.types import Settlement
+from restante_agent import Agent, AsyncAgent, AttemptFailed, Client, Delivery
+from restante_agent.types import Publication, Settlement, Waiting
 from tests.sdk.js.node_tests import run_program, with_package
 from tests.sdk.python.real_server import Account, SdkServer
 
@@ -18,34 +18,33 @@ pytestmark = pytest.mark.slow
 
 RunWorker = Callable[[Account], None]
 JAVASCRIPT = """
-import { Agent, Ask, AttemptFailed, Client, Turn } from "restante-agent";
+import { Agent, AttemptFailed, Client } from "restante-agent";
 
-await new Agent(new Client(), ({ answer, payload, orderingGap }) => {
-  if (answer) return [answer.status, answer.result, answer.answered_by, answer.question];
+await new Agent(new Client(), async (delivery) => {
+  const { payload, orderingGap } = delivery;
   if (payload.fail) throw new AttemptFailed("timeout", "", { reference: payload.fail });
   if (!payload.to) return orderingGap;
-  const ask = new Ask(payload.to, { text: "?".repeat(payload.size ?? 1) }, { title: "Go" });
-  return payload.turn ? new Turn({ release: ask }) : ask;
+  const question = { text: "?".repeat(payload.size ?? 1) };
+  const answer = await delivery.ask("go", payload.to, question, { title: "Go" });
+  return [answer.decision, answer.value, answer.answeredBy];
 }).run({ untilEmpty: true });
 """
 
 
 def handle(delivery: Delivery) -> object:
     payload = delivery.event.payload
-    if answer := delivery.answer:
-        return [answer.status, answer.result, answer.answered_by, answer.question]
     if "fail" in payload:
         raise AttemptFailed("timeout", reference=payload["fail"])
     if "to" not in payload:
         return delivery.ordering_gap
-    ask = Ask(payload["to"], {"text": "?" * payload.get("size", 1)}, title="Go")
-    return Turn(release=ask) if payload.get("turn") else ask
+    answer = delivery.ask("go", payload["to"], {"text": "?" * payload.get("size", 1)}, title="Go")
+    return [answer.decision, answer.value, answer.answered_by]
 
 
 @pytest.fixture(params=["sync", "async", "javascript"])
 def run_worker(request: pytest.FixtureRequest, tmp_path: Path) -> RunWorker:
     async def handle_async(delivery: Delivery) -> object:
-        return handle(delivery)
+        return await asyncio.to_thread(handle, delivery)
 
     async def run_async(account: Account, state: Path) -> None:
         async with account.async_client() as client:
@@ -71,32 +70,30 @@ def peer(real_server: SdkServer) -> Iterator[Client]:
         yield client
 
 
-@pytest.mark.parametrize("turn", [False, True])
 def test_next_worker_gets_the_answer(
-    real_server: SdkServer, peer: Client, run_worker: RunWorker, *, turn: bool
+    real_server: SdkServer, peer: Client, run_worker: RunWorker
 ) -> None:
     asker = real_server.agent()
-    event_id = peer.publish(asker.client_id, {"to": peer.agent_id, "turn": turn}).event_id
+    event_id = peer.publish(asker.client_id, {"to": peer.agent_id}).event_id
     run_worker(asker)
     receipt, (question,) = peer.receipts.get(event_id), peer.claim().events
     assert (receipt.status, receipt.attempts) == ("pending", 0)
     assert (question.type, question.title, question.causation_id) == ("request", "Go", event_id)
     peer.ack(question.event_id, question.claim_generation, result=42)
     run_worker(asker)
-    assert peer.receipts.get(event_id).result == ["completed", 42, None, {"text": "?"}]
+    assert peer.receipts.get(event_id).result == [None, 42, None]
 
 
-@pytest.mark.parametrize("turn", [False, True])
 @pytest.mark.parametrize("problem", ["recipient", "too-large", "scope", "full"])
 def test_refused_question_fails_the_attempt_unless_the_inbox_is_full(
-    real_server: SdkServer, peer: Client, run_worker: RunWorker, problem: str, *, turn: bool
+    real_server: SdkServer, peer: Client, run_worker: RunWorker, problem: str
 ) -> None:
     asker = real_server.agent("read", "claim") if problem == "scope" else real_server.agent()
     if problem == "full":
         real_server.administer("PATCH", f"agents/{peer.agent_id}", max_pending=1)
         peer.publish(peer.agent_id, {})
     to = "nobody" if problem == "recipient" else peer.agent_id
-    payload = {"to": to, "turn": turn, "size": 270_000 if problem == "too-large" else 1}
+    payload = {"to": to, "size": 270_000 if problem == "too-large" else 1}
     event_id = peer.publish(asker.client_id, payload, max_attempts=1).event_id
     run_worker(asker)
     receipt = peer.receipts.get(event_id)
@@ -124,7 +121,9 @@ def test_repeated_release_returns_the_same_question(real_server: SdkServer, peer
     with real_server.agent().client() as client:
         event_id = peer.publish(client.agent_id, {}).event_id
         client.claim()
-        settlements = [Settlement(event_id, 1, Ask(peer.agent_id, {}))]
+        settlements = [
+            Settlement(event_id, 1, Waiting(Publication(recipients=[peer.agent_id], payload={})))
+        ]
         found = {
             client.leases.settle(settlements)[0].question_id,
             client.claim(settlements=settlements).results[0].question_id,

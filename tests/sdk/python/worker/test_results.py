@@ -293,13 +293,16 @@ def test_receiver_tells_wrong_credentials_from_an_ended_lease(
     real_server: SdkServer, *, asks: bool
 ) -> None:
     with real_server.agent().client() as client, real_server.agent().client() as other:
-        action = sdk.Ask(other.agent_id, {}) if asks else sdk.Turn()
+
+        def handle(delivery: sdk.Delivery) -> object:
+            return delivery.ask("a", other.agent_id, {}) if asks else sdk.Turn()
+
         publish_to_self(client)
         (event,) = client.claim().events
-        refused = deliver(lambda _: action, event=event.raw, client=other)
+        refused = deliver(handle, event=event.raw, client=other)
         assert "needs the credentials" in refused.json()["outage"]["reason"]
         client.release(event.event_id, event.claim_generation)
-        assert deliver(lambda _: action, event=event.raw, client=client).status_code == 202
+        assert deliver(handle, event=event.raw, client=client).status_code == 202
 
 
 @pytest.mark.slow

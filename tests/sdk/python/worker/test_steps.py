@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -13,10 +12,10 @@ from typing import Any
 import anyio
 import pytest
 
-from restante_agent import Ask, AsyncAgent, AsyncClient, Client, Delivery, Reject, Release
+from restante_agent import AsyncAgent, AsyncClient, Client, Delivery, Release
 from restante_agent.types import Renew, Settlement, StopReason, Summary
 from restante_agent.worker.renewer import LeaseRenewer
-from tests.sdk.python.agents import make_agent, running
+from tests.sdk.python.agents import make_agent, run_agent, running
 from tests.sdk.python.fake_inbox import FakeInbox, request_bodies
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.python.fake_server import FakeServer
@@ -27,19 +26,6 @@ pytestmark = pytest.mark.quick
 
 HOUR = 3600
 Run = Callable[..., Summary]
-
-
-def run_agent(server: FakeServer, handler: Any, path: Path, **options: Any) -> Summary:
-    """Handle all events with the kind of agent that fits the handler."""
-    if not asyncio.iscoroutinefunction(handler):
-        return make_agent(server, handler, path, **options).run(until_empty=True)
-
-    async def run() -> Summary:
-        async with AsyncClient(server.url, AGENT, SECRET) as client:
-            agent = AsyncAgent(client, handler, state_dir=path, **options)
-            return await agent.run(until_empty=True)
-
-    return asyncio.run(run())  # Unlike `anyio.run`, this does not tell threads about the loop.
 
 
 @pytest.fixture(params=["blocking", "async"])
@@ -110,7 +96,7 @@ def test_each_new_step_costs_one_request_in_every_context(
     assert row.effects == ["renew", "renew", "ack"]
 
 
-@pytest.mark.parametrize("outcome", [None, Ask("approvals", {})])
+@pytest.mark.parametrize("outcome", [None, Release()])
 def test_forgotten_await_fails_the_attempt(
     server: FakeServer, tmp_path: Path, outcome: object
 ) -> None:
@@ -120,7 +106,7 @@ def test_forgotten_await_fails_the_attempt(
 
     row = server.inbox.rows[server.inbox.publish(max_attempts=1)]
     assert run_agent(server, handle, tmp_path).failed == 1
-    assert "'send' was never awaited" in row.last_error["message"]
+    assert "('send', ...) was never awaited" in row.last_error["message"]
 
 
 def test_save_is_repeated_without_the_function(server: FakeServer, run: Run) -> None:
@@ -296,35 +282,12 @@ def test_no_step_starts_after_its_handler_has_ended(server: FakeServer, tmp_path
 
 
 @pytest.mark.parametrize(
-    ("outcome", "status"),
-    [("done", "completed"), (Release(), "quarantined"), (KeyError(), "quarantined")],
-)
-def test_caught_rejection_applies_unless_the_handler_completes(
-    server: FakeServer, tmp_path: Path, outcome: object, status: str
-) -> None:
-    def handle(delivery: Delivery) -> object:
-        with suppress(Reject):
-            delivery.step("a", set)
-        if isinstance(outcome, BaseException):
-            raise outcome
-        return outcome
-
-    row = server.inbox.rows[server.inbox.publish()]
-    run_agent(server, handle, tmp_path)
-    assert (row.status, row.generation) == (status, 1)
-
-
-UNKNOWN_FIELD = {"pointer": "/step", "detail": "Unknown field. Check its spelling or remove it."}
-
-
-@pytest.mark.parametrize(
     ("reply", "remedy"),
     [
-        (problem(422, "validation-error", errors=[UNKNOWN_FIELD]), "Upgrade the server"),
         (problem(422, "validation-error", errors=[{"pointer": "/step/result/private"}]), "JSON"),
         ((413, {"content-type": "text/html"}, b"<html>"), "proxy"),
     ],
-    ids=["old server", "invalid", "proxy"],
+    ids=["invalid", "proxy"],
 )
 def test_refused_step_rejects_the_event_with_a_remedy(
     server: FakeServer, tmp_path: Path, reply: Reply, remedy: str, caplog: pytest.LogCaptureFixture

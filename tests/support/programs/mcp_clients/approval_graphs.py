@@ -6,7 +6,6 @@ import json
 from collections import Counter, defaultdict
 from contextlib import suppress
 from datetime import date
-from types import SimpleNamespace
 
 from langgraph.checkpoint.memory import InMemorySaver
 from langgraph.graph import START, StateGraph
@@ -14,6 +13,7 @@ from langgraph.types import interrupt
 from pydantic import BaseModel
 
 from examples import langgraph_approval as example
+from restante_agent.testing import get_questions, make_delivery, run_handler
 
 runs = Counter()
 answers = defaultdict(set)
@@ -55,10 +55,9 @@ def show_question(value):
         answers["ask"].add(interrupt(value)["value"])
 
     assert answer_questions(build([ask])) == [[1]]
-    delivery = SimpleNamespace(event_id="evt_2", payload={}, answer=None)
-    payload = dict(example.handle(delivery).question.payload)
-    del payload["interrupt_id"]
-    return payload
+    run_handler(example.handle, delivery := make_delivery())
+    (question,) = get_questions(delivery).values()
+    return question["payload"]
 
 
 def build(*branches):
@@ -73,18 +72,16 @@ def answer_questions(builder):
     runs.clear()
     answers.clear()
     example.graph = builder.compile(checkpointer=InMemorySaver())
-    delivery = SimpleNamespace(event_id="evt_1", payload={}, answer=None)
+    given = {}
     for _ in range(8):
         with suppress(TimeoutError):
-            example.handle(delivery)  # The worker crashes before it sends this outcome.
-            if (ask := example.handle(delivery)) is None:
+            for _ in range(2):  # The worker crashes before it sends the first outcome.
+                run_handler(
+                    example.handle, delivery := make_delivery(event_id="evt_1", answers=given)
+                )
+            if not (open_names := get_questions(delivery).keys() - given.keys()):
                 return sorted(map(sorted, answers.values()))
-            runs["question"] += 1
-            delivery.answer = SimpleNamespace(
-                question=ask.question.payload,
-                result={"decision": "edit", "value": runs["question"]},
-                answered_by=SimpleNamespace(email="ann@example.com"),
-            )
+            given[open_names.pop()] = {"decision": "edit", "value": len(given) + 1}
     return None
 
 

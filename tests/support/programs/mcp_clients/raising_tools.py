@@ -13,8 +13,9 @@ from langgraph.graph import START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode
 from pydantic_ai.models.test import TestModel
 
-from restante_agent import Ask, AttemptFailed, Outage, Reject, Release
+from restante_agent import AttemptFailed, Outage, Reject, Release
 from restante_agent.errors import Stopped
+from restante_agent.types import Publication, Waiting
 
 
 async def run_openai(tools):
@@ -59,5 +60,12 @@ async def try_outcome(run, outcome):
 
 
 for framework in (run_openai, run_pydantic_ai, run_langgraph):
-    for raised in (Ask("approvals", {}), Reject(), Release(), AttemptFailed(), Outage(), Stopped()):
+    for raised in (
+        Waiting(Publication(payload={})),
+        Reject(),
+        Release(),
+        AttemptFailed(),
+        Outage(),
+        Stopped(),
+    ):
         asyncio.run(try_outcome(framework, raised))

@@ -27,8 +27,8 @@ from restante_agent.runner.listener.command_handler import CommandHandler
 from restante_agent.runner.listener.environment import list_secret_values
 from restante_agent.runner.listener.questions import ApprovalInbox
 from restante_agent.runner.listener.record_store import RecordStore, hash_json
-from restante_agent.types import Answer, ClaimedEvent, RunReport, Settlement
-from restante_agent.types.outcomes import Ack, Action, Ask, AttemptFailed, Outage, Reject
+from restante_agent.types import ClaimedEvent, RunReport, SavedAnswer, Settlement
+from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject, Waiting
 from restante_agent.worker.actions import action_for_result, reject_result
 from restante_agent.worker.delivery import WorkerDelivery
 
@@ -74,7 +74,7 @@ class ResultHandler:
             self.store.put(event, text)
             return self._deliver(delivery, text, ask_in=self.inbox)
 
-    def _follow_answer(self, delivery: WorkerDelivery, answer: Answer) -> Action:
+    def _follow_answer(self, delivery: WorkerDelivery, answer: SavedAnswer) -> Action:
         event_id, decision = delivery.event.event_id, _get_decision(answer)
         log.info("The question has ended decision=%s event_id=%s", decision, event_id)
         self.store.delete(event_id)  # The server has the result now.
@@ -109,7 +109,7 @@ class ResultHandler:
             code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
             return reject_result(event.event_id, code, error)
         if ask_in:
-            return Ask(ask_in.build_question(event, QUESTION_TYPE, payload))
+            return Waiting(ask_in.build_question(event, QUESTION_TYPE, payload))
         if self.command is None:
             return Ack(result)
         delivery.run = replace(delivery.run or RunReport(), step="Delivering the result")
@@ -140,7 +140,7 @@ def _reporting_outages(delivery: WorkerDelivery) -> Iterator[None]:
         delivery.run = delivery.run and replace(delivery.run, step=None)
 
 
-def _is_binding(answer: Answer) -> bool:
+def _is_binding(answer: SavedAnswer) -> bool:
     """Return whether an answer decides about the result, whatever this listener's options are.
 
     Other handlers can ask questions too. A redrive starts over if the proposal was erased.
@@ -148,7 +148,7 @@ def _is_binding(answer: Answer) -> bool:
     return answer.type == QUESTION_TYPE and not (answer.redriven and answer.question is None)
 
 
-def _get_decision(answer: Answer) -> str:
+def _get_decision(answer: SavedAnswer) -> str:
     """Return a person's decision, or else the question's status."""
     is_decided = answer.answered_by and answer.result and answer.question
     return str(answer.result["decision"]) if is_decided else answer.status
