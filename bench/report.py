@@ -168,7 +168,7 @@ def format_steps(results: Sequence[Result]) -> str:
     labels = {
         "progress_ms": "Renew a lease and report progress",
         "first_step_ms": "Save an event's first step",
-        "last_step_ms": "Save its hundredth step",
+        "last_step_ms": "Save its thousandth step",
     }
     return _format_table(
         ["CPU time", *(NAMES[result["kind"]] for result in results)],

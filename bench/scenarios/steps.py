@@ -30,7 +30,7 @@ def run(context: Context) -> Outcome:
         print(f"{kind}: progress {progress:.2f} ms, first step {first:.2f} ms, last {last:.2f} ms")
         targets += [
             Target(f"steps on {kind}: first step / renewal with progress", first / progress, 1.3),
-            Target(f"steps on {kind}: hundredth step / first step", last / first, 2),
+            Target(f"steps on {kind}: thousandth step / first step", last / first, 1.3),
         ]
     return Outcome(results, targets)
 
@@ -55,6 +55,7 @@ def _run_round(
     _renew_all(client, claimed, lambda: {"lease_seconds": LEASE_SECONDS})
     for _ in range(MAX_STEPS - 1):
         _renew_all(client, finishing, _build_step)
+    _renew_all(client, claimed, lambda: {"lease_seconds": LEASE_SECONDS})
     milliseconds = {}
     for name, events, build in (
         ("progress_ms", reporting, _build_progress),

@@ -27,6 +27,7 @@ def _claimed(answer: dict[str, Any]) -> dict[str, Any]:
                 "max_attempts": event["max_attempts"],
                 "remaining_ms": event["lease_remaining_ms"],
                 "answer": event.get("answer"),
+                "answers": event.get("answers", {}),
                 "steps": event.get("steps", {}),
             }
             for event in answer["events"]
@@ -207,6 +208,8 @@ class Consumer:
         question = draw_publication(name, [self._draw.choice(self._agents)], 0, self._draw)
         question.pop("supersedes_key", None)
         question.pop("ordering_key", None)
+        if label := self._draw.choice((None, "x", "x", "y")):
+            question["name"] = label
         # After a lapse on its last attempt, the asker waits a day for the holder to resume.
         if question["max_attempts"] <= 2:
             question.setdefault("expires_in_seconds", 5)

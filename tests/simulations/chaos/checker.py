@@ -48,6 +48,11 @@ class Run:
             for call in self.possible("release")
             if "ask" in call.asked and (row := by_name.get(call.asked["ask"]["correlation_id"]))
         }
+        self.labels: dict[tuple[str, int], str | None] = {  # The names that askers gave them.
+            (call.asked["event_id"], call.asked["generation"]): call.asked["ask"].get("name")
+            for call in self.possible("release")
+            if "ask" in call.asked
+        }
 
     def of(self, *verbs: str) -> list[Call]:
         """The calls of these verbs, as they were sent."""
@@ -487,6 +492,42 @@ def answers_match_questions(run: Run) -> Iterator[str]:
                 yield f"A claim returned {event}, but its questions are {earlier}."
 
 
+def named_answers_kept(run: Run) -> Iterator[str]:
+    """A claim has, under each name, the outcome of the last question that was asked under it."""
+    asked: dict[str, list[tuple[int, str, Row]]] = defaultdict(list)
+    for (event_id, generation), question in sorted(run.questions.items()):
+        if label := run.labels[event_id, generation]:
+            asked[event_id].append((generation, label, question))
+    for call in run.of("claim", "resume"):
+        for event in call.told.get("events", ()):
+            answers = event.get("answers", {})
+            last = {
+                name: row for at, name, row in asked[event["event_id"]] if at < event["generation"]
+            }
+            for name in last.keys() | answers.keys():
+                if not _is_true_answer(run, call, answers.get(name), last.get(name)):
+                    yield f"A claim returned {event}, but its question {name} is {last.get(name)}."
+
+
+def progress_forgives(run: Run) -> Iterator[str]:
+    """No claim counts an attempt from before the event's last new step or its last answer."""
+    saves: dict[tuple[str, str], list[Call]] = defaultdict(list)
+    for call in run.possible("step"):
+        saves[call.asked["event_id"], call.asked["name"]].append(call)
+    # The claims that made progress, each with the first claim that still counts afterwards.
+    progress: dict[str, list[tuple[int, int]]] = defaultdict(list)
+    for event_id, generation in run.questions:
+        progress[event_id].append((generation, generation + 1))
+    for (event_id, _), calls in saves.items():
+        generations = {call.asked["generation"] for call in calls}
+        if len(generations) == 1 and any(call.outcome is Outcome.OK for call in calls):
+            progress[event_id] += [(generation, generation) for generation in generations]
+    for (event_id, generation), claim in run.claims.items():
+        for made_at, first in progress[event_id]:
+            if made_at < generation and claim.attempts > generation - first + 1:
+                yield f"Claim {claim.name} was attempt {claim.attempts}, after progress in {made_at}."
+
+
 def _is_true_answer(run: Run, claim: Call, answer: Any, question: Row | None) -> bool:
     if not answer or not question or answer["event_id"] != question.event_id:
         return not answer and not question
@@ -551,15 +592,17 @@ def within_attempts(run: Run) -> Iterator[str]:
 
 
 def failed_runs_counted(run: Run) -> Iterator[str]:
-    """A handler fails at most `max_attempts` times for each redrive, with or without its lease."""
+    """A handler fails at most `max_attempts` times between two signs of progress or redrives."""
     failed_claims: dict[str, set[str]] = defaultdict(set)
     for call in run.of("release"):
         claim = run.claims.get((call.asked["event_id"], call.asked["generation"]))
         if claim and "error" in call.asked:
             failed_claims[claim.event_id].add(claim.claim_id)
     redrives = Counter(one for call in run.possible("redrive") for one in call.asked["event_ids"])
+    steps = {(call.asked["event_id"], call.asked["name"]) for call in run.possible("step")}
+    restarts = redrives + Counter(event_id for event_id, _ in (*steps, *run.questions))
     for row in run.state.rows:
-        limit = row.max_attempts * (1 + redrives[row.event_id])
+        limit = row.max_attempts * (1 + restarts[row.event_id])
         if (runs := len(failed_claims[row.event_id])) > limit:
             yield f"The handler of {row.event_id} failed {runs} times, but the limit is {limit}."
 
@@ -634,6 +677,8 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "reported_once": reported_once,
     "turns_atomic": turns_atomic,
     "answers_match_questions": answers_match_questions,
+    "named_answers_kept": named_answers_kept,
+    "progress_forgives": progress_forgives,
     "steps_saved_under_fence": steps_saved_under_fence,
     "steps_kept": steps_kept,
     "within_attempts": within_attempts,

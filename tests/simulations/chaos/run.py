@@ -104,11 +104,10 @@ class Report:
         claimed = (e for c in self.calls if c.verb == "claim" for e in c.told.get("events", ()))
         return Counter(event["answer"]["status"] for event in claimed if event.get("answer"))
 
-    @property
-    def claims_with_steps(self) -> int:
-        """How many claimed events had saved steps."""
+    def count_claims(self, saved: str) -> int:
+        """Return how many claimed events had saved `steps` or named `answers`."""
         claimed = (e for c in self.calls if c.verb == "claim" for e in c.told.get("events", ()))
-        return sum(bool(event.get("steps")) for event in claimed)
+        return sum(bool(event.get(saved)) for event in claimed)
 
     @property
     def exhausted_bad_events(self) -> set[str]:
@@ -131,7 +130,8 @@ class Report:
             *(f"Unfinished fault: {fault}" for fault in self.unfinished),
             f"Lapsed leases: {_format_counts(count_resumptions(self.calls))}",
             f"Claims with an answer: {_format_counts(self.answers)}",
-            f"Claims with saved steps: {self.claims_with_steps}",
+            f"Claims with saved steps: {self.count_claims('steps')}",
+            f"Claims with named answers: {self.count_claims('answers')}",
             f"Bad callback events that used their attempts: {len(self.exhausted_bad_events)}",
             f"Events: {self.events}",
             f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
@@ -413,8 +413,9 @@ def _run_fault_phase(
         )
     if not report.answers:
         report.found.append(Violation("enough_work", "No event got the answer to a question."))
-    if not report.claims_with_steps:
-        report.found.append(Violation("enough_work", "No claim returned a saved step."))
+    for saved in ("steps", "answers"):
+        if not report.count_claims(saved):
+            report.found.append(Violation("enough_work", f"No claim returned saved {saved}."))
     if not report.exhausted_bad_events:
         report.found.append(Violation("enough_work", "No bad callback event used its attempts."))
     for line in report.lines():

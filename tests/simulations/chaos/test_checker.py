@@ -164,12 +164,12 @@ def test_ambiguous_call_may_or_may_not_have_taken_effect() -> None:
     assert broken({"a2": replace(HISTORY["a2"], status=503, told={})}, {}) == set()
 
 
-def check_question(claimed_at: float = 7, **answer: str) -> set[str]:
+def check_question(claimed_at: float = 7, name: str | None = None, **answer: str) -> set[str]:
     """Let `e2` ask `e3`, which is acknowledged at 6 s, and claim `e2` again with this answer."""
     asked = {
         "event_id": "e2",
         "generation": 1,
-        "ask": {"correlation_id": "n3", "recipients": ["a"]},
+        "ask": {"correlation_id": "n3", "recipients": ["a"], "name": name},
     }
     again = claim(claimed_at, 2, 2, fence=3)
     again.told["events"][0]["answer"] = answer
@@ -211,7 +211,27 @@ def test_claim_needs_the_first_result_of_each_saved_step() -> None:
     assert check_steps({"a": "first"}, status=409) == {"steps_kept"}
 
 
+def check_forgiveness(attempts: int) -> set[str]:
+    """Let `e2` lose two leases, of which the second saves a step, and claim it a third time."""
+    step = {"event_id": "e2", "generation": 2, "name": "a", "result": "first"}
+    third = claim(9, 2, 3, fence=4, attempts=attempts)
+    third.told["events"][0] |= {"steps": {"a": "first"}, "max_attempts": 5}
+    history: dict[str, Call | None] = {
+        "c2 again": claim(7, 2, 2, fence=3, attempts=2),
+        "s1": call("step", 7.3, 200, step, {}),
+        "c2 third": third,
+        "a2": ack(9.5, 2, 3),
+    }
+    return broken(history, {2: row(2, generation=3, attempts=2)})
+
+
+def test_step_forgives_only_earlier_attempts() -> None:
+    assert check_forgiveness(2) == set()
+
+
 WRONG: dict[str, Callable[[], set[str]]] = {
+    "progress_forgives": lambda: check_forgiveness(3),
+    "named_answers_kept": lambda: check_question(name="x", event_id="e3", status="completed"),
     "steps_kept": lambda: check_steps({}),
     "steps_saved_under_fence": lambda: check_steps({"a": "first"}, at=5),
     "answers_match_questions": check_question,

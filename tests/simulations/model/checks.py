@@ -9,13 +9,14 @@ import orjson
 from sqlalchemy import Table, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.events.steps import format_results, parse_log
+from restante.inbox.events.steps import format_results, load_rows
 from restante.inbox.reading.receipts import get_receipt
 from restante.lifecycle import State
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.coordination import Assignment
 from restante.models.inbox import BlockedEvent, EventFailure, Inbox, LeaseLapse, OrderingKey
 from tests.simulations.model.driver import Driver
+from tests.simulations.model.messages import MAX_FAILED_ATTEMPTS
 from tests.simulations.model.reference.events import ACTIVE
 from tests.simulations.model.reference.model import ReferenceModel
 from tests.support.databases.entries import find_wrong_entries
@@ -75,6 +76,7 @@ class Comparison:
             "ordering_sequence": "position",
             "claim_generation": "generation",
             "attempts": "attempts",
+            "forgiven_attempts": "forgiven",
             "redriven": "redriven",
         }.items():
             assert_same(
@@ -85,12 +87,17 @@ class Comparison:
 
     def check_steps(self) -> None:
         """Compare the names of each event's steps, and the results, which end with its payload."""
+        saved = load_rows(self.session, [row.event_id for row in self.appended.values()])
+        for name, row in self.appended.items():
+            if saved[row.event_id] and row.state != State.COMPLETED:
+                size = sum(item.size for item in saved[row.event_id])
+                assert_same(f"step_bytes of {name}", row.step_bytes, size)
         assert_same(
             "the steps (names, results)",
             {
                 name: (
-                    [step.name for step in parse_log(row.step_log)],
-                    orjson.loads(format_results(row.step_results) or b"{}"),
+                    [step.name for step in saved[row.event_id] if not step.question_id],
+                    orjson.loads(format_results(saved[row.event_id]) or b"{}"),
                 )
                 for name, row in self.appended.items()
             },
@@ -105,7 +112,9 @@ class Comparison:
         """Check that every run that has failed, or still may, holds one of the event's attempts."""
         for name, row in self.appended.items():
             runs = self.model.events[name].runs
-            assert runs <= row.attempts <= row.max_attempts, f"{name} has run {runs} times."
+            failures = row.attempts + row.forgiven_attempts
+            assert runs <= failures <= MAX_FAILED_ATTEMPTS, f"{name} has run {runs} times."
+            assert row.attempts <= row.max_attempts, f"{name} has too many attempts."
 
     def check_receipts(self) -> None:
         """Compare the status that a sender sees, for the events that have a timer."""

@@ -39,6 +39,7 @@ from restante.inbox.reading.event_counts import load_stats
 from restante.inbox.reading.event_filter import EventFilter
 from restante.inbox.reading.read import ReadRequest, read_page
 from restante.inbox.state.cancel import cancel
+from restante.inbox.state.saved_questions import QuestionLabel
 from restante.models.accounts import ClientStatus, PrincipalKind, Project
 from restante.models.bulk import BulkAction
 from restante.models.coordination import RoutingPolicy
@@ -58,6 +59,7 @@ from tests.simulations.model.messages import (
     AGENTS,
     MAX_ASKS,
     MAX_ATTEMPTS,
+    MAX_FAILED_ATTEMPTS,
     MAX_RELEASES,
     MAX_RETURNED_ATTEMPTS,
     PROJECTS,
@@ -77,9 +79,7 @@ from tests.support.serving import SECRET_KEY
 
 REASON = "test"
 CONSUMER = "laptop"
-_EVENTS = select(
-    InboxEvent.__table__, EventContent.payload, EventContent.step_log, EventContent.step_results
-).where(
+_EVENTS = select(InboxEvent.__table__, EventContent.payload).where(
     InboxEvent.recipient_id == EventContent.recipient_id,
     InboxEvent.sequence_number == EventContent.sequence_number,
 )
@@ -174,13 +174,20 @@ class Driver:
     def settle(self, agent: str, *settlements: Settle) -> list[str]:
         return list(map(_describe_result, self._exchange(agent, settlements).settled))
 
-    def ask_and_wait(self, name: str, generation: int, message: Message) -> tuple[str, str | None]:
+    def ask_and_wait(
+        self, name: str, generation: int, message: Message, label: str = ""
+    ) -> tuple[str, str | None]:
         agent = self.agents[name.rpartition("@")[2].rstrip("+")]
-        release = Release(self.ids[name], generation, ask=self._build_publication(message))
+        question = self._build_publication(message)
+        release = Release(self.ids[name], generation, ask=question, label=QuestionLabel(label))
         with patch("restante.lifecycle.MAX_ASKS", MAX_ASKS):
             result = self._run(ask_and_wait, agent, release)
         self.database.run(self.load_events)
         return result["status"], result.get("question_id") and self._get_name(result["question_id"])
+
+    def wear_out(self, name: str) -> None:
+        statement = update(InboxEvent).filter_by(event_id=self.ids[name])
+        self._run(lambda s: s.execute(statement.values(forgiven_attempts=MAX_FAILED_ATTEMPTS - 2)))
 
     def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
         request = self._build_options(
@@ -240,11 +247,15 @@ class Driver:
             last = self.fences.get(key, (0,))
             assert lease == last or lease[0] > last[0], f"The fence of {name} did not grow."
             self.fences[key] = lease
-        if answer := event.get("answer"):
-            answer = self._get_name(answer["event_id"]), answer["status"], answer["redriven"]
+        answer = event.get("answer") and self._read_answer(event["answer"])
+        answers = {key: self._read_answer(each) for key, each in event.get("answers", {}).items()}
         numbers = (event[field] for field in ("claim_generation", "attempts", "ordering_sequence"))
         steps = tuple(event.get("steps", {}).items())
-        return Claimed(name, *numbers, event.get("ordering_gap", 0), answer, steps)
+        gap = event.get("ordering_gap", 0)
+        return Claimed(name, *numbers, gap, answer, steps, answers, event["max_attempts"])
+
+    def _read_answer(self, answer: dict[str, Any]) -> tuple[str, str, bool]:
+        return self._get_name(answer["event_id"]), answer["status"], answer["redriven"]
 
     def _exchange(
         self, agent: str, settlements: Sequence[Settle], claim: ClaimOptions | None = None

@@ -15,6 +15,7 @@ MAX_ATTEMPTS = 2
 MAX_RELEASES = 2
 MAX_ASKS = 2
 MAX_RETURNED_ATTEMPTS = 2
+MAX_FAILED_ATTEMPTS = 100
 DAY = 86_400
 TICK = 1000
 """Time passes in multiples of this many seconds. Timers fall halfway, so real time has no effect."""
@@ -127,6 +128,8 @@ class Claimed(NamedTuple):
         tuple[str, str, bool] | None
     )  # The question, its status, and whether a redrive followed.
     steps: tuple[tuple[str, str], ...]
+    answers: dict[str, tuple[str, str, bool]]  # The same for each question with a name.
+    max_attempts: int
 
 
 def name_event(label: str, agent: str, taken: Container[str]) -> str:

@@ -206,7 +206,15 @@ def ask_and_wait(choose: Chooser) -> Call:
     if event.agent not in choose.agents:
         raise NotApplicable
     message = choose.message()
-    return "ask_and_wait", event.name, generation, replace(message, to=message.to[-1:])
+    message = replace(message, to=message.to[-1:])
+    if unnamed := event.saved.get(""):  # A question with a name can take its answer.
+        message = choose.pick(message, unnamed.question.message)
+    return "ask_and_wait", event.name, generation, message, choose.pick("", "", "a", "a", "b")
+
+
+def wear_out(choose: Chooser) -> Call:
+    claimed = choose.model.find("claimed")
+    return "wear_out", choose.pick(*(e.name for e in claimed if e.attempts == 1 and not e.forgiven))
 
 
 def take_turn(choose: Chooser) -> Call:
@@ -369,7 +377,7 @@ FEATURES: dict[str, Weights] = {
     "keys": {set_on_quarantine: 3},
     "resuming": {sleep: 10, resume: 8, repeat_claim: 1, stay_away: 3},
     "asking": {ask_and_wait: 8, claim: 3},
-    "steps": {renew: 8},
+    "steps": {renew: 8, wear_out: 1},
     "turns": {take_turn: 3},
     "cursors": {commit: 1},
     "cancelling": {cancel: 3, cancel_waiting: 1, cancel_assignment: 1, cancel_task: 1},

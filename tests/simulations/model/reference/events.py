@@ -10,6 +10,7 @@ from tests.simulations.model.messages import (
     AGENTS,
     DAY,
     MAX_ASKS,
+    MAX_FAILED_ATTEMPTS,
     MAX_RELEASES,
     Message,
     label_report,
@@ -18,6 +19,16 @@ from tests.simulations.model.messages import (
 
 FINAL = ("completed", "cancelled", "expired")
 ACTIVE = ("scheduled", "pending", "claimed")
+
+
+@dataclass
+class SavedQuestion:
+    """An asker's copy of a question, with the claim that asked and the number of steps by then."""
+
+    question: ModelEvent
+    generation: int
+    step_count: int
+    status: str | None = None
 
 
 @dataclass(eq=False)
@@ -40,8 +51,11 @@ class ModelEvent:
         report_at: When the sender will learn of a quarantine that is being held back.
         question: The question that the event waits for.
         asked: The name of the question with which each generation ended.
-        answer: The name and the status of the last question that has ended.
+        latest: The last question that the event has asked.
+        saved: Its questions by the names that it gave them, which can be empty.
         steps: The first result of each saved step, by name.
+        step_generation: The claim that saved the last of them.
+        forgiven: The failed attempts that progress has removed from `attempts`.
     """
 
     name: str
@@ -82,8 +96,40 @@ class ModelEvent:
     asked: dict[int, str] = field(default_factory=dict)
     asks: int = 0
     gap: int = 0
-    answer: tuple[str, str] | None = None
+    latest: ModelEvent | None = None
+    saved: dict[str, SavedQuestion] = field(default_factory=dict)
     steps: dict[str, str] = field(default_factory=dict)
+    step_count: int = 0
+    step_generation: int = 0
+    forgiven: int = 0
+
+    @property
+    def max_attempts(self) -> int:
+        return min(self.message.max_attempts, MAX_FAILED_ATTEMPTS - self.forgiven)
+
+    def forgive(self) -> None:
+        earlier = self.attempts - (self.status == "claimed")
+        self.attempts, self.forgiven = self.attempts - earlier, self.forgiven + earlier
+        self.releases = 0
+
+    def was_forgiven(self, generation: int) -> bool:
+        """Return whether progress has followed the failure of a claim."""
+        answered = [s.generation for s in self.saved.values() if s.status]
+        latest = max([self.step_generation, *answered * (self.status != "completed")])
+        return self.forgiven > 0 and latest > generation
+
+    def erase_steps(self) -> None:
+        self.steps, self.saved, self.step_generation = {}, {}, 0
+
+    def has_final_outcome(self) -> bool:
+        """Return whether a run may have built on the outcome of the latest question."""
+        return any(
+            name
+            and saved.status
+            and (saved.step_count < self.step_count or self.status == "claimed")
+            for name, saved in self.saved.items()
+            if saved.question is self.latest
+        )
 
 
 @dataclass(eq=False)
@@ -224,7 +270,7 @@ class Events:
             self.end(event, "cancelled")
         elif action == "reject":
             self.end(event, "quarantined", "rejected")
-        elif not is_free and event.attempts >= event.message.max_attempts:
+        elif not is_free and event.attempts >= event.max_attempts:
             if action == "timeout" and event.resumable:
                 event.report_at = min(self.now + DAY, event.expires or self.now + DAY)
             self.end(event, "quarantined", "attempts_exhausted")
@@ -282,12 +328,17 @@ class Events:
                 event.question = None
                 self.withdraw(question)
             for asker in self.find(*ACTIVE, "quarantined"):
-                if asker.answer and asker.answer[0] == event.name and not event.report_at:
-                    asker.answer = event.name, event.status
-            for asker in [other for other in self.find("pending") if other.question is event]:
-                if not event.report_at and not self.has_passed(asker.expires):
-                    asker.question, asker.answer = None, (event.name, event.status)
-                    self.changed.append(asker)
+                if asker.latest is event and not event.report_at:
+                    self.give_answer(asker, event)
+
+    def give_answer(self, asker: ModelEvent, question: ModelEvent) -> None:
+        for saved in asker.saved.values():
+            if saved.question is question and not asker.has_final_outcome():
+                saved.status = question.status
+        if asker.question is question and not self.has_passed(asker.expires):
+            asker.question = None
+            asker.forgive()
+            self.changed.append(asker)
 
     def follow_changes(self) -> None:
         """Update the assignments and tasks of the events in `changed`."""

@@ -7,8 +7,23 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
-from tests.simulations.model.messages import DAY, PROJECTS, Claim, Claimed, Message, Refused, Settle
-from tests.simulations.model.reference.events import ACTIVE, FINAL, Events, ModelEvent
+from tests.simulations.model.messages import (
+    DAY,
+    MAX_FAILED_ATTEMPTS,
+    PROJECTS,
+    Claim,
+    Claimed,
+    Message,
+    Refused,
+    Settle,
+)
+from tests.simulations.model.reference.events import (
+    ACTIVE,
+    FINAL,
+    Events,
+    ModelEvent,
+    SavedQuestion,
+)
 
 HOUR = 3600
 UNLIMITED = 1000
@@ -83,7 +98,9 @@ class Inboxes(Events):
         self.follow_changes()
         return results
 
-    def ask_and_wait(self, name: str, generation: int, message: Message) -> tuple[str, str | None]:
+    def ask_and_wait(
+        self, name: str, generation: int, message: Message, label: str = ""
+    ) -> tuple[str, str | None]:
         """Return the event's status, and the name of the question if there is one."""
         event = self.events[name]
         if generation in event.asked:
@@ -96,12 +113,25 @@ class Inboxes(Events):
         self.follow_changes()
         if event.status != "pending":
             return event.status, None
+        if label and label not in event.saved and _is_twin(event.saved.get(""), message):
+            saved = event.saved[label] = event.saved.pop("")
+            saved.generation, saved.step_count = generation, event.step_count
+            event.asks, event.asked[generation] = event.asks + 1, saved.question.name
+            event.latest = saved.question
+            event.forgive()
+            return "pending", saved.question.name
         message = replace(message, expires_in=message.expires_in or 7 * DAY)
         (event.question,) = self.add_events(event.agent, [message])
         if event.expires and event.expires > self.now + (message.delay or 0):
             event.question.expires = min(event.expires, event.question.expires or event.expires)
         event.asks, event.asked[generation] = event.asks + 1, event.question.name
+        event.latest = event.question
+        event.saved[label] = SavedQuestion(event.question, generation, event.step_count)
         return "pending", event.question.name
+
+    def wear_out(self, name: str) -> None:
+        """Act as if progress had forgiven nearly all failures that an event may have."""
+        self.events[name].forgiven = MAX_FAILED_ATTEMPTS - 2
 
     def explain(self, agent: str) -> dict[str, str]:
         """Return the `waiting_for` of each of an agent's scheduled and pending events."""
@@ -134,8 +164,10 @@ class Inboxes(Events):
         elif settlement.action == "renew":
             if settlement.seconds:
                 event.until = self.now + settlement.seconds
-            if settlement.step:
-                event.steps.setdefault(settlement.step, settlement.step_result)
+            if settlement.step and settlement.step not in event.steps:
+                event.steps[settlement.step] = settlement.step_result
+                event.step_count, event.step_generation = event.step_count + 1, event.generation
+                event.forgive()
         else:
             self.end_lease(event, settlement.action, settlement.seconds)
             return event.status
@@ -177,11 +209,11 @@ class Inboxes(Events):
     def _keep_apart(self, agent: str, queue: Sequence[ModelEvent]) -> list[ModelEvent]:
         """Leave out the events that must not join those of the only consumer."""
         held = [event for event in self.find("claimed", agent=agent) if event.attempts > 1]
-        are_last = [event.attempts >= event.message.max_attempts for event in held if event.lapses]
+        are_last = [event.attempts >= event.max_attempts for event in held if event.lapses]
         allowed = []
         for event in queue:
             if event.attempts and event.lapses:
-                is_last = event.attempts + 1 >= event.message.max_attempts
+                is_last = event.attempts + 1 >= event.max_attempts
                 if are_last and (is_last or any(are_last)):
                     continue
                 are_last.append(is_last)
@@ -268,7 +300,14 @@ def in_claim_order(events: Sequence[ModelEvent], projects: Sequence[str]) -> lis
 
 
 def _describe_lease(event: ModelEvent) -> Claimed:
-    answer = event.answer and (*event.answer, not event.asks)
+    answer, answers = None, {}
+    for name, saved in event.saved.items():
+        is_latest, outcome = saved.question is event.latest, (saved.question.name, saved.status)
+        if saved.status and is_latest:
+            answer = (*outcome, not event.asks)
+        if saved.status and name:
+            is_last = is_latest and saved.step_count == event.step_count
+            answers[name] = (*outcome, is_last and not event.asks)
     return Claimed(
         event.name,
         event.generation,
@@ -277,12 +316,21 @@ def _describe_lease(event: ModelEvent) -> Claimed:
         event.gap,
         answer,
         tuple(event.steps.items()),
+        answers,
+        event.max_attempts,
     )
+
+
+def _is_twin(saved: SavedQuestion | None, message: Message) -> bool:
+    """Return whether a message repeats a question that has ended."""
+    if saved is None or saved.status is None or saved.question.erased:
+        return False
+    return (saved.question.message.label, (saved.question.agent,)) == (message.label, message.to)
 
 
 def _is_at_risk(event: ModelEvent) -> bool:
     """Return whether the next attempt is a retry or the last one."""
-    return event.attempts > 0 or event.message.max_attempts == 1
+    return event.attempts > 0 or event.max_attempts == 1
 
 
 def _can_prefetch(event: ModelEvent) -> bool:

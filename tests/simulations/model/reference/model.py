@@ -29,7 +29,7 @@ class ReferenceModel(Coordination):
             return
         event.status, event.reason, event.redriven = "pending", None, True
         event.attempts, event.releases, event.superseded = 0, 0, False
-        event.asks = 0
+        event.asks = event.forgiven = 0
         event.lapses, event.returned, event.runs, event.report_at = {}, 0, 0, None
         self.changed.append(event)
         if self.has_passed(event.expires):
@@ -37,9 +37,8 @@ class ReferenceModel(Coordination):
         if event.key and event.key.head in (None, event):
             event.key.promote(event)
         for asker in self.find("pending"):
-            question = asker.answer and self.events[asker.answer[0]]
-            if question and (event is asker or event is question):
-                self._wait_again(asker, question)
+            if asker.latest and event in (asker, asker.latest) and not asker.has_final_outcome():
+                self._wait_again(asker, asker.latest)
 
     def _wait_again(self, asker: ModelEvent, question: ModelEvent) -> None:
         is_unused = asker.generation in asker.asked or not asker.attempts
@@ -101,11 +100,12 @@ class ReferenceModel(Coordination):
         if (task := self.tasks.get(family)) and task.state in OPEN_TASK:
             task.state, task.unanswered = "canceled", []
         for event in events:
-            event.erased, event.lapses, event.steps = True, {}, {}
+            event.erased, event.lapses = True, {}
+            event.erase_steps()
             self.cancel_at_once(event)
         for report in self.events.values():
             if report.subject in events:  # Its steps can quote the erased event.
-                report.steps = {}
+                report.erase_steps()
         return self.get_status(self.events[name])
 
     def _find_copies(self, family: str) -> list[ModelEvent]:

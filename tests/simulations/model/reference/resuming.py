@@ -23,7 +23,9 @@ class Resuming(Inboxes):
     def _resolve(self, event: ModelEvent, request: Resume, *, has_room: bool) -> None:
         is_last = event.lapses[request.id] == event.generation
         has_failed = event.name in request.failed
-        can_go_on = is_last if event.status == "pending" else self._lacks_only_attempts(event)
+        was_forgiven = event.was_forgiven(event.lapses[request.id])
+        lacks_attempts = not was_forgiven and self._lacks_only_attempts(event)
+        can_go_on = is_last if event.status == "pending" else lacks_attempts
         is_wanted = not (has_failed or event.superseded or self.has_passed(event.expires))
         is_listed = 1 <= request.held.get(event.name, 0) <= event.generation
         is_resumed = can_go_on and is_wanted and is_last and is_listed and has_room
@@ -31,7 +33,10 @@ class Resuming(Inboxes):
             return
         is_stopped = not (is_resumed or has_failed) and event.returned < MAX_RETURNED_ATTEMPTS
         del event.lapses[request.id]
-        event.attempts -= is_resumed or is_stopped
+        if was_forgiven:
+            event.forgiven -= is_stopped
+        else:
+            event.attempts = max(0, event.attempts - (is_resumed or is_stopped))
         event.returned += is_stopped
         event.runs -= is_stopped
         if can_go_on and (is_resumed or is_stopped):
