@@ -286,8 +286,6 @@ class FinishedStep(fields.RequestModel):
 class RenewRequest(LeaseRequest):
     """A request to extend a lease, and optionally to save progress or a finished step."""
 
-    max_raw_bytes: ClassVar[int] = MAX_STEP_BYTES
-
     lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,
         description="The new length of the lease, in seconds from now. The default is 60, unless "
@@ -410,8 +408,6 @@ class RenewResponse(ResponseModel):
 
 class SettleRequest(fields.RequestModel):
     """A batch of acks, releases, rejections and renewals. Each event may appear only once."""
-
-    max_raw_bytes: ClassVar[int] = MAX_STEP_BYTES
 
     ack: list[AckItem] | None = Field(default=None, description="The events to acknowledge.")
     release: list[ReleaseItem] | None = Field(default=None, description="The events to release.")

@@ -32,6 +32,7 @@ from blueprints.api_common.middleware import PUBLISHED_KEY, find_event_tracepare
 from blueprints.api_common.responses import ResponseModel
 from restante import errors
 from restante.auth.authenticator import Caller, CallerChanged
+from restante.context import MAX_STEP_BYTES
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import ActionNotAllowed
@@ -294,10 +295,10 @@ def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
     settings = app_state().settings
     call.raw_body = parsing.read_bytes(http_request, endpoint.body_limit.size(settings)) or b"{}"
     max_raw_bytes = None
-    if endpoint.body_limit in (BodyLimit.BATCH, BodyLimit.STEP):
-        max_raw_bytes = max(
-            settings.payload_limit_bytes, getattr(body, "max_raw_bytes", MAX_VALUE_BYTES)
-        )
+    if endpoint.body_limit is BodyLimit.BATCH:
+        max_raw_bytes = max(settings.payload_limit_bytes, MAX_VALUE_BYTES)
+    elif endpoint.body_limit is BodyLimit.STEP:
+        max_raw_bytes = MAX_STEP_BYTES
     call.body = parsing.read_body(call.raw_body, body, largest_raw=max_raw_bytes)
 
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import pytest
 from sqlalchemy import event
 
-from restante.context import PAGE_BYTES
+from restante.context import PAGE_BYTES, PROGRESS_BYTES
 from restante.ids import Prefix, decode_id
 from restante.inbox.state import retention, timers
 from tests.blueprints.console.support.browser import signed_in
@@ -105,7 +105,7 @@ def test_progress_counts_towards_the_size_of_a_claim(alice: Caller) -> None:
     claims = claim_all(alice)
     settle(alice, "renew", claims, progress={"text": "y" * 4_000})
     settle(alice, "release", claims)
-    assert len(alice.claim(limit=1000)) == PAGE_BYTES // 24_024
+    assert len(alice.claim(limit=1000)) == PAGE_BYTES // (20_011 + PROGRESS_BYTES)
 
 
 def test_steps_count_towards_the_size_of_a_claim(world: World, alice: Caller) -> None:

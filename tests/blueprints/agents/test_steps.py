@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.context import MAX_STEP_BYTES, MAX_STEPS, PAGE_BYTES
+from restante.context import MAX_STEP_BYTES, MAX_STEPS
 from restante.ids import Prefix, parse_id
 from restante.inbox.events.runs import list_costs
 from restante.models.inbox import ArchivedEvent, EventStep
@@ -175,10 +175,9 @@ def test_steps_of_a_batch_succeed_or_fail_separately(alice: Caller, bob: Caller)
     claimed = alice.claim(limit=4)
     save(alice, claimed[1], "earlier", 0)
     save(alice, claimed[2], "full", full := "x" * (LIMIT - 2))
-    dense = [[]] * 200_000
     renewals = [
         lease | {"step": {"name": "a", "result": result}}
-        for lease, result in zip(leases, (1, 2, dense), strict=True)
+        for lease, result in zip(leases, (1, 2, 3), strict=True)
     ]
     results = alice.post("A/inbox/settle", {"ack": [acked], "renew": renewals}).json["results"]
     failed = [result["problem"]["pointer"] for result in results if "problem" in result]
@@ -187,15 +186,13 @@ def test_steps_of_a_batch_succeed_or_fail_separately(alice: Caller, bob: Caller)
     while (token := page["next_page_token"]) is not None:
         page = alice.get("A/inbox/claims" + (token and f"?page_token={token}")).json
         steps += [each["steps"] for each in page["events"]]
-    assert steps == [{"earlier": 0, "a": 1}, {"full": full}, {"a": dense}]
+    assert steps == [{"earlier": 0, "a": 1}, {"full": full}, {"a": 3}]
 
 
-def test_claim_of_large_jobs_ends_with_its_page(alice: Caller, bob: Caller) -> None:
-    for event in [start(bob, alice) for _ in range(12)]:
-        save(alice, event, "large", "x" * 1_000_000)
-        settle(alice, event, "release")
-    response = alice.post("A/inbox/claim", {"limit": 100})
-    assert (len(response.json["events"]), len(response.data) <= PAGE_BYTES) == (4, True)
+def test_large_result_with_many_values_is_saved_whole(alice: Caller, event: dict[str, Any]) -> None:
+    rows = [{"n": [number]} for number in range(100_000)]
+    assert save(alice, event, "rows", rows).status_code == 200
+    assert read_steps(alice) == {"rows": rows}
 
 
 def test_run_report_of_an_overtaken_step_does_not_lower_the_cost(

@@ -28,7 +28,7 @@ A = "/api/v1/agents/<agent_id>"
 LARGER = {
     ("POST", f"{A}/inbox/<event_id>/ack"): PAYLOAD,
     ("POST", f"{A}/inbox/<event_id>/release"): PAYLOAD,
-    ("POST", f"{A}/inbox/<event_id>/renew"): PAYLOAD,
+    ("POST", f"{A}/inbox/<event_id>/renew"): SMALL + BATCH,
     ("PUT", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("PATCH", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("POST", "/api/v1/assignments"): PAYLOAD,

@@ -229,11 +229,9 @@ def test_event_text_agrees_with_building_a_dict(
     }
     assert json.loads(serialize_event(build_event_fields(row, envelope, state), stored)) == plain
 
-    content = SimpleNamespace(
-        envelope=envelope, payload=stored, progress=None, answer=None, step_results=None
-    )
+    content = SimpleNamespace(envelope=envelope, payload=stored, progress=None)
     claimed = json.loads(
-        serialize_claimed_event(row, content, generation=3, attempts=2, lease_end=now, now=now)
+        serialize_claimed_event(row, content, (), generation=3, attempts=2, lease_end=now, now=now)
     )
     lease = {
         "status": "claimed",
