@@ -24,7 +24,7 @@ export interface VerifierOptions {
 
 /** The options of a Receiver. */
 export interface ReceiverOptions extends VerifierOptions, Pick<AgentOptions, "sendTraces" | "outageErrors" | "log"> {
-  /** Saves steps, and sends an Ask or a Turn. Nothing else needs credentials. Default: `new Client()`, created on first use. */
+  /** Saves steps, and sends a question or a Turn. Nothing else needs credentials. Default: `new Client()`, created on first use. */
   client?: Client;
   /** With `jwks`, the public scheme and host of the callback, if a proxy changes them. */
   origin?: string;

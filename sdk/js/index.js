@@ -18,6 +18,6 @@ export {
 } from "./lib/errors.js";
 export { parseJson, stringifyJson } from "./lib/json.js";
 export { version } from "./lib/platform.js";
-export { Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
+export { Ack, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
 export { catchUp, MemoryView, pages } from "./lib/sync.js";
 export { renderUntrusted } from "./lib/untrusted.js";

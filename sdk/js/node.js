@@ -15,6 +15,7 @@ Object.assign(platform, {
   hostName: hostname,
   openState: openFileState,
   handlerContext: new AsyncLocalStorage(),
+  stepContext: new AsyncLocalStorage(),
   createFetch,
   canShareStream: () => false,
   allowManyListeners: (signal) => setMaxListeners(0, signal),

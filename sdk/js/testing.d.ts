@@ -1,5 +1,5 @@
 /** Unit test a handler without a server or credentials. */
-import type { Delivery, HandlerResult, StopReason } from "./types/agent.js";
+import type { Decision, Delivery, StopReason } from "./types/agent.js";
 import type * as wire from "./types/wire.js";
 
 type CamelCase<Name> = Name extends `${infer Head}_${infer Tail}` ? `${Head}${Capitalize<CamelCase<Tail>>}` : Name;
@@ -7,18 +7,19 @@ type CamelCase<Name> = Name extends `${infer Head}_${infer Tail}` ? `${Head}${Ca
 type Overrides<Fields> = { [Name in keyof Fields as Name | CamelCase<Name>]?: Fields[Name] };
 
 /** The options of makeDelivery(). They include the event's fields, such as `type`, `attempts` and `steps`. */
-export interface DeliveryOptions extends Overrides<Omit<wire.ClaimedEvent, "payload" | "answer" | "producer">> {
+export interface DeliveryOptions
+  extends Overrides<Omit<wire.ClaimedEvent, "payload" | "answer" | "answers" | "producer">> {
   /**
-   * A person's decision: "accept", "decline", or an object such as `{ decision: "edit", value: 5 }`. For any other
-   * ending, pass fields of an answer, such as `{ status: "expired" }`, or `{ result: 42 }` for an agent's result.
+   * The answers by the names of their questions. A person's decision is "accept", "decline", or an object such as
+   * `{ decision: "edit", value: 5 }`. Accepting gives the question's `proposal`. For any other ending, pass fields of
+   * an answer, such as `{ status: "expired" }`, or `{ result: 42 }` for an agent's result.
    */
-  answer?:
+  answers?: Record<
+    string,
     | "accept"
     | "decline"
-    | ({ decision?: "accept" | "edit" | "respond" | "decline"; value?: unknown } & Overrides<wire.Answer>)
-    | null;
-  /** The Ask that was answered, or its payload. Accepting it gives its `proposal`. */
-  question?: HandlerResult;
+    | ({ decision?: Decision; value?: unknown } & Overrides<NonNullable<wire.ClaimedEvent["answers"]>[string]>)
+  >;
   producer?: Partial<wire.Producer>;
   /** Why the handler must stop. It also aborts the delivery's signal. */
   stopReason?: StopReason | null;
@@ -28,15 +29,27 @@ export interface DeliveryOptions extends Overrides<Omit<wire.ClaimedEvent, "payl
  * Build the Delivery of a new event's first attempt. The handler gets a copy of `payload`, as JSON.
  * Steps need no server. Pass saved results as `steps`, and read those of a run from `delivery.event.steps`.
  * @example
- * const question = await handle(makeDelivery({ order: 7 }));
- * assert.deepStrictEqual(question, new Ask("approvals", { text: "Refund order 7?" }));
- * assert.equal(await handle(makeDelivery({ order: 7 }, { answer: "accept", question })), "refunded");
+ * const delivery = makeDelivery({ order: 7 }, { answers: { review: "accept" } });
+ * assert.equal(await runHandler(handle, delivery), "refunded");
  * @throws {ConfigurationError} If the payload is not an object, or an option, decision or stop reason is unknown.
  */
 export function makeDelivery<Payload extends object = any>(
   payload?: Payload,
   options?: DeliveryOptions,
 ): Delivery<Payload>;
+
+/**
+ * Run a handler, and return its result. If it waits for an answer, return undefined.
+ * @param delivery A new delivery from makeDelivery().
+ * @throws The handler's error, or the error with which a step or a question interrupted it, even if it caught that.
+ */
+export function runHandler<Payload, Result>(
+  handler: (delivery: Delivery<Payload>) => Result,
+  delivery: Delivery<Payload>,
+): Promise<Awaited<Result> | undefined>;
+
+/** Return the questions that the handler has asked, with or without an answer, by name and in order. */
+export function getQuestions(delivery: Delivery): Record<string, { to: string; payload: any }>;
 
 // biome-ignore lint/complexity/noUselessEmptyExport: Without this, a declaration file exports all its types.
 export {};

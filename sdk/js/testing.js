@@ -1,12 +1,12 @@
 /** The entry point of restante-agent/testing. testing.d.ts documents it. */
 import { isObject, jsonSize, MAX_DEPTH, toJsonValue } from "./lib/encoding.js";
 import { ConfigurationError, PayloadTooLarge } from "./lib/errors.js";
-import { escapeLog, HANDLER_OPTIONS } from "./lib/handler_options.js";
-import { parseJson, stringifyJson } from "./lib/json.js";
+import { checkFunction, escapeLog, HANDLER_OPTIONS } from "./lib/handler_options.js";
+import { HandlerRun } from "./lib/handler_run.js";
+import { copyJson, stringifyJson } from "./lib/json.js";
 import { Delivery } from "./lib/leases.js";
 import { checkNames, omitUndefined, toSnakeCase } from "./lib/options.js";
-import { toMessage, toQuestion } from "./lib/publication.js";
-import { Ask, operationOf } from "./lib/settle.js";
+import { toMessage } from "./lib/publication.js";
 import { systemClock } from "./lib/timing.js";
 
 const LEASE_SECONDS = 60;
@@ -14,39 +14,92 @@ const DECISIONS = ["accept", "edit", "respond", "decline"];
 const STOP_REASONS = ["lease_lost", "lease_expired", "access_denied", "cancel_requested", "shutdown", "timeout"];
 const PERSON = { id: `opr_${"0".repeat(32)}`, email: "person@example.com" };
 const PRODUCER = { kind: "service", id: `svc_${"0".repeat(32)}`, name: "test-producer", signed: false };
-const DEFAULT_LIMIT_BYTES = 256 * 1024;
-/** The steps stay in `delivery.event.steps`, within the server's default limit. */
-const STEP_STORE = {
-  log: escapeLog(HANDLER_OPTIONS.log),
-  prepare: async () => {},
-  async save({ event }, { result }) {
-    const sizes = [...Object.values(event.steps ?? {}), result].map((value) => jsonSize(value));
-    if (sizes.reduce((sum, size) => sum + size) <= DEFAULT_LIMIT_BYTES) return true;
-    const fields = { pointer: "/step/result", limit_bytes: DEFAULT_LIMIT_BYTES };
+const LIMIT_BYTES = 8 * 1024 * 1024;
+/** How long a step may outlive its handler. */
+const GRACE_SECONDS = 1;
+/** A question must end its run even in a test that turns on fake timers. */
+const realSetTimeout = setTimeout;
+/** A test gets a handler's error as an exception instead. */
+const NO_LOG = { info() {}, warn() {}, error() {} };
+
+/** Stands in for the server. The steps stay in `delivery.event.steps`. */
+class TestStore {
+  log = escapeLog(HANDLER_OPTIONS.log);
+  clock = { ...systemClock, sleep: () => new Promise((resolve) => realSetTimeout(resolve)) };
+  questions = new Map();
+  #event;
+  #bytes;
+
+  constructor(event) {
+    this.#event = event;
+    this.#bytes = Object.values(event.steps ?? {}).reduce((sum, result) => sum + jsonSize(result), 0);
+  }
+
+  async prepare() {}
+
+  async save(_delivery, { result }) {
+    this.#bytes += jsonSize(result);
+    if (this.#bytes <= LIMIT_BYTES) return true;
+    const fields = { pointer: "/step/result", limit_bytes: LIMIT_BYTES };
     throw new PayloadTooLarge(/** @type {any} */ ({ status: 413, slug: "payload-too-large", fields }));
-  },
-};
+  }
+
+  waitForSteps(_delivery, finished) {
+    const controller = new AbortController();
+    finished.then(() => controller.abort());
+    return systemClock.sleep(GRACE_SECONDS, controller.signal);
+  }
+
+  /** Record a question, and complete its answer with the fields that depend on it. */
+  onQuestion({ name, recipients: [to], payload, type = payload.type }) {
+    this.questions.set(name, { to, payload });
+    const { answers } = this.#event;
+    if (!Object.hasOwn(answers ?? {}, name)) return;
+    const answer = answers[name];
+    Object.assign(answer, { type, to, question: payload, ...answer });
+    if (answer.answered_by && answer.result?.decision === "accept") answer.result.value ??= payload.proposal ?? null;
+  }
+}
 
 export function makeDelivery(payload = {}, options = {}) {
-  const { question, stop_reason: stopReason, ...fields } = renameFields("The second argument", options);
+  const { stop_reason: stopReason, ...fields } = renameFields("The second argument", options);
   const event = override("The event", buildEvent(payload), fields);
   event.producer = override("producer", PRODUCER, event.producer);
   if (event.steps != null && !isObject(event.steps)) {
     throw new ConfigurationError('steps must be an object of results by name, such as { draft: "Hello" }.');
   }
-  if (event.answer != null) event.answer = buildAnswer(event.answer, question ?? {});
-  else if (question != null) throw new ConfigurationError('question needs an answer, such as answer: "accept".');
-  event.claim_generation ??= event.attempts + (event.answer ? 1 : 0); // Asking ends a lease without using an attempt.
+  if (event.answers != null) {
+    const answers = Object.entries(checkObject("answers", event.answers));
+    event.answers = Object.fromEntries(answers.map(([name, answer]) => [name, buildAnswer(answer)]));
+    event.saved_generation ??= answers.length; // Asking ends a lease without using an attempt.
+  }
+  event.claim_generation ??= event.attempts + (event.saved_generation ?? 0);
   if (event.ordering_key !== null) {
     event.ordering_sequence ??= 1;
     event.fence ??= event.claim_generation;
   }
-  const received = parseJson(stringifyJson(toJsonValue(event, "event", MAX_DEPTH + 2)));
+  const received = copyJson(toJsonValue(event, "event", MAX_DEPTH + 4));
   const delivery = new Delivery(received, systemClock);
-  delivery.stepStore = STEP_STORE;
+  delivery.handlerRun = new HandlerRun(delivery, new TestStore(received));
   delivery.leaseDeadline = systemClock.now() + event.lease_remaining_ms / 1000;
   if (stopReason != null) delivery.stop(checkChoice("stopReason", stopReason, STOP_REASONS));
   return delivery;
+}
+
+export async function runHandler(handler, delivery) {
+  checkFunction("handler", handler);
+  const run = getRun(delivery);
+  if (run.hasHandlerEnded) throw new ConfigurationError("This delivery has run already. Make a new one for each run.");
+  const ending = await run.execute(handler, [], NO_LOG);
+  if ("error" in ending) throw ending.error;
+  return ending.result;
+}
+
+export const getQuestions = (delivery) => copyJson(Object.fromEntries(getRun(delivery).store.questions));
+
+function getRun(delivery) {
+  if (delivery?.handlerRun?.store instanceof TestStore) return delivery.handlerRun;
+  throw new ConfigurationError("The delivery must come from makeDelivery().");
 }
 
 /** Return every field of a claimed event. The server leaves out those that are undefined here. */
@@ -84,44 +137,44 @@ function buildEvent(payload) {
     title: undefined,
     schedule: undefined,
     ordering_gap: undefined,
-    answer: undefined,
+    answers: undefined,
+    saved_generation: undefined,
     steps: undefined,
   };
 }
 
-function buildAnswer(answer, question) {
-  const asked = readQuestion(question);
-  const fields = typeof answer === "string" ? { decision: answer } : renameFields("answer", answer);
+function buildAnswer(answer) {
+  const fields = typeof answer === "string" ? { decision: answer } : renameFields("An answer", answer);
   const defaults = {
     event_id: createEventId(),
-    type: asked.type ?? asked.payload.type,
     status: "completed",
     result: null,
     answered_by: null,
-    question: asked.payload,
     redriven: false,
+    type: undefined,
+    to: undefined,
+    question: undefined,
+    step: undefined,
+    quarantine_reason: undefined,
   };
-  return override("answer", defaults, "decision" in fields ? expandDecision(fields, asked.payload) : fields);
-}
-
-function readQuestion(question) {
-  if (question instanceof Ask) return question.ask;
-  if (isObject(question) && !operationOf(question) && !(question instanceof Promise))
-    return toQuestion({ payload: question });
-  throw new ConfigurationError("question must be the handler's Ask, or its payload. Await an async handler.");
+  return override("An answer", defaults, "decision" in fields ? expandDecision(fields) : fields);
 }
 
 /** Return the fields of an answer that the console sets for a person's decision. */
-function expandDecision(answer, { proposal = null }) {
-  const { decision, value = decision === "accept" ? proposal : null, ...fields } = answer;
+function expandDecision(answer) {
+  const { decision, value = null, ...fields } = answer;
   checkChoice("The answer's decision", decision, DECISIONS);
   return { result: { decision, value }, answered_by: PERSON, ...fields };
 }
 
+function checkObject(name, value) {
+  if (isObject(value)) return omitUndefined(value);
+  throw new ConfigurationError(`${name} must be an object, but its type is ${typeof value}.`);
+}
+
 /** Return the fields with their names in snake case. Their values are the application's data, and stay as they are. */
 function renameFields(name, fields) {
-  if (!isObject(fields)) throw new ConfigurationError(`${name} must be an object, but its type is ${typeof fields}.`);
-  return Object.fromEntries(Object.entries(omitUndefined(fields)).map(([key, value]) => [toSnakeCase(key), value]));
+  return Object.fromEntries(Object.entries(checkObject(name, fields)).map(([key, value]) => [toSnakeCase(key), value]));
 }
 
 /** Return `defaults` with `fields` applied. Throws for a field that `defaults` lacks. */

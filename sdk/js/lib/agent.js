@@ -4,20 +4,21 @@
  * Worker.run() claims events through the Fetcher and calls Worker.#handle() for each of them. While a handler runs,
  * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
  * prefetch.js decides how many events to claim, and outage.js pauses the claims after a handler reports an outage.
- * steps.js saves a handler's steps.
+ * handler_run.js calls the handler, and implements its steps and questions.
  */
 
 import { DowntimeLog } from "./downtime.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { checkFunction, checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
+import { HandlerRun } from "./handler_run.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
 import { checkNames, checkRange, omitUndefined } from "./options.js";
 import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, leaseOutcome, outcomeOfStop, Settler } from "./settle.js";
-import { runHandler, WorkerStepStore } from "./steps.js";
+import { WorkerStepStore } from "./step_store.js";
 import { NotificationListener, SharedStream } from "./stream.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { PollSchedule, SCOPE_RETRY_SECONDS, uniform } from "./timing.js";
@@ -445,8 +446,9 @@ export class Worker {
       else this.#asking.delete(delivery);
       this.notify();
     };
+    delivery.handlerRun = new HandlerRun(delivery, this.#stepStore);
     try {
-      return await runHandler(this.handler, delivery, this.#stepStore, this.options.outageErrors);
+      return (await delivery.handlerRun.execute(this.handler, this.options.outageErrors)).outcome;
     } finally {
       delivery.onWait = null; // A call that the handler did not await can outlive it.
       this.#asking.delete(delivery);

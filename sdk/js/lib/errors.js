@@ -1,6 +1,6 @@
 /** The error classes. types/errors.d.ts documents each of them, and http.js maps responses to them. */
 import { copyWithoutData, hideLocals } from "./error_reports.js";
-import { escapeControls } from "./escape.js";
+import { quote } from "./escape.js";
 
 /**
  * @import { Problem } from "../types/errors.js"
@@ -52,14 +52,15 @@ export class AskTimedOut extends RestanteError {
 }
 
 export class AskFailed extends RestanteError {
-  constructor(status, reason, { eventId, assignmentId }) {
+  constructor(status, reason, { eventId, assignmentId, questionName = null }) {
     // The reason is quoted, because another agent may have written it.
-    const detail = reason && ` Reason: ${escapeControls(JSON.stringify(reason))}`;
+    const detail = reason && ` Reason: ${quote(reason)}`;
     super(`${assignmentId ?? eventId} is ${status} and has no result.${detail}`);
     this.status = status;
     this.reason = reason;
     this.eventId = eventId;
     this.assignmentId = assignmentId;
+    this.questionName = questionName;
   }
 
   get isLoop() {

@@ -5,3 +5,6 @@ export const escapeControls = (text) => text.replace(/(?![\n\t])[\p{C}\p{Zl}\p{Z
 
 export const escapeAll = (text) =>
   text.replace(/./gs, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+/** Return a text in quotation marks, for a message. */
+export const quote = (text) => escapeControls(JSON.stringify(text));

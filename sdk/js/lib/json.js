@@ -51,3 +51,13 @@ export function stringifyJson(value) {
 /** Return the result of a value's toJSON method, if it has one. The one that applications add to BigInt is ignored. */
 export const applyToJson = (value) =>
   typeof value !== "bigint" && typeof value?.toJSON === "function" ? value.toJSON() : value;
+
+export const copyJson = (value) => parseJson(stringifyJson(value));
+
+/** Return whether two values from parseJson() are equal. The order of keys does not matter. */
+export function isSameJson(left, right) {
+  if (!left || !right || typeof left !== "object" || typeof right !== "object") return left === right;
+  const keys = Object.keys(left);
+  if (Array.isArray(left) !== Array.isArray(right) || keys.length !== Object.keys(right).length) return false;
+  return keys.every((key) => Object.hasOwn(right, key) && isSameJson(left[key], right[key]));
+}

@@ -4,13 +4,13 @@ import * as errors from "./errors.js";
 import { isTraceparent } from "./http.js";
 import { toProgress } from "./lease_arguments.js";
 import { checkNames } from "./options.js";
-import { StepRunner } from "./steps.js";
 import { uniform } from "./timing.js";
 
 /**
  * @import { Worker } from "./agent.js"
+ * @import { HandlerRun } from "./handler_run.js"
  * @import { Claim, ClaimedEvent, Clock, Lease, RenewResponse, SdkError, SettleResult } from "./types.js"
- * @import { StepStore, StopReason } from "./types.js"
+ * @import { StopReason } from "./types.js"
  */
 
 const MAX_PROGRESS_BYTES = 4 * 1024;
@@ -78,19 +78,16 @@ export class Delivery {
   claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
   onWait = null;
-  /** The last Release, Ask, Reject, AttemptFailed or Outage that the handler has created. */
+  /** The last Release, Reject, AttemptFailed or Outage that the handler has created. */
   createdOutcome = null;
-  /** @type {StepStore | null} */
-  stepStore = null;
   /**
-   * Created when the handler first uses `step`.
-   * @type {StepRunner | null}
+   * Set just before the handler is called.
+   * @type {HandlerRun | null}
    */
-  stepRunner = null;
+  handlerRun = null;
   unsentProgress = null;
   sentRun = null;
   handlerSawStop = false;
-  hasHandlerEnded = false;
   leaseDeadline = 0;
   earlierReleases;
   /** Whether the lease ran out while the event loop was blocked, or null if it has not run out. */
@@ -107,10 +104,9 @@ export class Delivery {
   constructor(event, clock) {
     this.event = event;
     this.signal = this.#controller.signal;
-    this.answer = event.answer ?? null;
     this.orderingGap = event.ordering_gap ?? 0;
     this.#firstGeneration = event.claim_generation;
-    this.earlierReleases = Math.max(0, event.claim_generation - event.attempts - (event.answer ? 1 : 0));
+    this.earlierReleases = Math.max(0, event.claim_generation - event.attempts - (event.saved_generation ?? 0));
     this.progress = event.progress ?? null;
     this.traceparent = isTraceparent(event.traceparent) ? event.traceparent : null;
     // A redelivery can come hours later, so it should link to the publisher's trace instead of continuing it.
@@ -161,14 +157,27 @@ export class Delivery {
     return this.#run === this.sentRun ? null : this.#run;
   }
 
-  /** This is a getter, so that a handler can destructure it. */
+  // These two are getters, so that a handler can destructure them.
   get step() {
-    this.stepRunner ??= new StepRunner(this, this.stepStore);
-    return (name, work) => this.stepRunner.run(name, work);
+    return (name, work) => this.handlerRun.step(name, work);
+  }
+
+  get ask() {
+    return (name, to, payload, options) => this.handlerRun.ask(name, to, payload, options);
+  }
+
+  /** With undefined here, a handler would take an answered question for a new one. */
+  get answer() {
+    throw new errors.ConfigurationError(
+      "A delivery has no answer property. Call await delivery.ask(name, to, payload), which returns the answer.",
+    );
   }
 
   throwIfStopped() {
-    if (this.stopped) throw new errors.Stopped(this.stopReason);
+    if (!this.stopped) return;
+    const error = new errors.Stopped(this.stopReason);
+    for (const step of this.handlerRun?.calls.listEnclosing() ?? []) this.handlerRun.interrupt(step, error);
+    throw error;
   }
 
   /** Store progress, to be sent with the next renewal or before the event is settled. */
@@ -325,7 +334,7 @@ export class LeaseRenewer {
     while (!worker.closed) {
       const now = worker.clock.now();
       if (this.#failingSince !== null) {
-        for (const delivery of this.#findExpired()) if (!delivery.stepRunner?.isWaiting) delivery.stop("lease_expired");
+        for (const delivery of this.#findExpired()) if (!delivery.handlerRun?.isSaving) delivery.stop("lease_expired");
       }
       const deadlines = this.#activeLeases().map(({ delivery }) => delivery.leaseDeadline);
       await worker.waitForChange(Math.min(...deadlines.filter((deadline) => deadline > now)) - now);

@@ -1,6 +1,9 @@
 import { ConfigurationError } from "./errors.js";
 
-/** @import { Delivery } from "./leases.js" */
+/**
+ * @import { Call } from "./calls.js"
+ * @import { Delivery } from "./leases.js"
+ */
 
 /** Edge runtimes offer this class as a global or as a built-in module. Browsers do not have it. */
 const AsyncLocalStorage =
@@ -22,6 +25,11 @@ export const platform = Object.seal({
    * @type {{run<Result>(delivery: Delivery, callback: () => Result): Result, getStore(): Delivery | undefined}}
    */
   handlerContext: AsyncLocalStorage ? new AsyncLocalStorage() : NO_CONTEXT,
+  /**
+   * Carries a step through the calls of its function, where the runtime can do that.
+   * @type {{run<Result>(step: Call, callback: () => Result): Result, getStore(): Call | undefined} | null}
+   */
+  stepContext: AsyncLocalStorage ? new AsyncLocalStorage() : null,
   environment: () => globalThis.process?.env ?? {},
   /** Return the fetch function for an origin. A browser applies its own proxy settings. */
   createFetch(_origin, { proxy = null, caFile = null }) {

@@ -2,12 +2,13 @@
 import { Client } from "./client.js";
 import * as errors from "./errors.js";
 import { checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
+import { HandlerRun } from "./handler_run.js";
 import { stringifyJson } from "./json.js";
 import { Delivery } from "./leases.js";
 import { checkNames, omitUndefined, toFields } from "./options.js";
 import { FIRST_WAIT_SECONDS } from "./outage.js";
 import * as settle from "./settle.js";
-import { lacksSteps, runHandler, sendStep } from "./steps.js";
+import { sendStep } from "./step_store.js";
 import { retryDelay, systemClock } from "./timing.js";
 import { TimestampError, VerificationError, Verifier } from "./verifier.js";
 
@@ -17,8 +18,8 @@ import { TimestampError, VerificationError, Verifier } from "./verifier.js";
  */
 
 const OPTIONS = ["secrets", "client", "jwks", "origin", ...Object.keys(HANDLER_OPTIONS)];
-/** The payload, the steps, the question and the answer can each have up to 8 MiB. */
-const MAX_BODY_BYTES = 33 * 1024 * 1024;
+/** The payload, the steps with the answers, the latest question and its answer can each have 8 MiB or a little more. */
+const MAX_BODY_BYTES = 40 * 1024 * 1024;
 const DEFAULT_TIMEOUT_SECONDS = 60;
 /** How much earlier a very late handler stops, so that the server still waits for the explanation. */
 const RESPONSE_SECONDS = 2;
@@ -50,7 +51,6 @@ export class Receiver {
   #verifier;
   #client;
   #log;
-  #stepStore;
 
   /**
    * @param {Handler} handler
@@ -66,7 +66,6 @@ export class Receiver {
     this.#verifier = new Verifier({ secrets, jwks });
     this.#client = client;
     this.#log = escapeLog(log);
-    this.#stepStore = new CallbackStepStore(() => this.#getClient(), this.#log);
   }
 
   // These two are fields, so that they can be passed to a server without bind().
@@ -149,20 +148,22 @@ export class Receiver {
       this.#log.warn(`${stopMessage} event_id=${delivery.event.event_id}`);
       delivery.stop("timeout");
     }, delivery.leaseRemainingMs);
+    const store = new CallbackStepStore(() => this.#getClient(), this.#log, delivery.leaseRemainingMs / 2);
+    delivery.handlerRun = new HandlerRun(delivery, store);
     try {
-      return await runHandler(this.#handler, delivery, this.#stepStore, this.#options.outageErrors);
+      return (await delivery.handlerRun.execute(this.#handler, this.#options.outageErrors)).outcome;
     } finally {
       clearTimeout(timer);
     }
   }
 
   /**
-   * Send an Ask or a Turn. Return null if the lease has ended, or else the outcome to respond with.
+   * Send a question or a Turn. Return null if the lease has ended, or else the outcome to respond with.
    * @param {Delivery} delivery
    * @param {Outcome} outcome
    */
   async #settleThroughApi(delivery, outcome) {
-    const name = outcome instanceof settle.Turn ? "Turn" : "Ask";
+    const name = outcome instanceof settle.Turn ? "Turn" : "question";
     const { event, generation, unsentProgress: progress } = delivery;
     const settlement = settle.leaseOutcome(outcome);
     if (settlement.outage) settlement.delaySeconds ??= FIRST_WAIT_SECONDS; // A turn does not slow the callback.
@@ -181,7 +182,7 @@ export class Receiver {
       // Members can read an outage, so only the log has the details.
       this.#log.warn(`Settling failed event_id=${event.event_id} error=${error.message}`);
       if (hasLeaseEnded(error)) return null;
-      return settle.buildOutageRelease(`The handler returned ${name}, which ${NEEDS_CREDENTIALS}`);
+      return settle.buildOutageRelease(`The handler's ${name} ${NEEDS_CREDENTIALS}`);
     }
   }
 
@@ -204,31 +205,36 @@ export class Receiver {
 }
 
 /**
- * Saves the steps of a receiver's handlers. A problem with the credentials or the API is an outage.
+ * Saves the steps of one request to a receiver. A problem with the credentials or the API is an outage.
  * @implements {StepStore}
  */
 class CallbackStepStore {
+  clock = systemClock;
   #getClient;
-  /** @type {WeakMap<Delivery, Promise<void>>} */
-  #checks = new WeakMap();
+  #handBackMs;
+  #accessCheck = null;
 
   /**
    * @param {() => any} getClient
    * @param {Log} log
+   * @param {number} handBackMs With less time left, a job that has made progress continues in a new request.
    */
-  constructor(getClient, log) {
+  constructor(getClient, log, handBackMs) {
     this.#getClient = getClient;
     this.log = log;
+    this.#handBackMs = handBackMs;
   }
 
   /** @param {Delivery} delivery */
   async prepare(delivery) {
-    if (!this.#checks.has(delivery)) this.#checks.set(delivery, this.#checkAccess(delivery));
-    await this.#checks.get(delivery).catch((error) => {
-      this.#checks.delete(delivery);
-      throw this.#toOutage(delivery, error);
-    });
-    if (delivery.leaseRemainingMs === 0) delivery.stop("timeout"); // A blocked event loop delays the timer.
+    this.#accessCheck ??= this.#checkAccess(delivery).catch((error) => Promise.reject(this.#toOutage(delivery, error)));
+    await this.#accessCheck;
+    const { leaseRemainingMs, handlerRun } = delivery;
+    // A blocked event loop delays the timer.
+    if (leaseRemainingMs === 0) delivery.stop("timeout");
+    else if (handlerRun.steps.hasSaved && leaseRemainingMs <= this.#handBackMs) {
+      throw new settle.Release({ delaySeconds: 0 });
+    }
   }
 
   /**
@@ -236,7 +242,7 @@ class CallbackStepStore {
    * @param {FinishedStep} step
    */
   async save(delivery, step) {
-    while (!delivery.stepRunner.isClosed) {
+    while (!delivery.handlerRun.isClosed) {
       const client = limitWaits(this.#getClient(), delivery);
       try {
         await sendStep(client, delivery, step);
@@ -291,7 +297,6 @@ class CallbackStepStore {
     if (errors.isTransientError(error)) {
       return new settle.Outage(`The receiver could not reach the API for a step: ${error}`, error.retryAfterSeconds);
     }
-    if (lacksSteps(error)) return new settle.Outage("The server is too old to save steps. Upgrade the server.");
     // Members can read an outage, so only the log has the details.
     this.log.warn(`Steps cannot be saved event_id=${delivery.event.event_id} error=${error.message}`);
     return new settle.Outage(`The handler called step(), which ${NEEDS_CREDENTIALS}`);

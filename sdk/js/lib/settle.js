@@ -7,11 +7,11 @@ import { restoreNames } from "./class_names.js";
 import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import { shortenError, TRUNCATED } from "./error_text.js";
 import * as errors from "./errors.js";
-import { escapeControls } from "./escape.js";
+import { escapeControls, quote } from "./escape.js";
 import { PROXY_LIMIT } from "./http.js";
 import { checkNames, toFields } from "./options.js";
 import { platform } from "./platform.js";
-import { toPublication, toQuestion } from "./publication.js";
+import { toPublication } from "./publication.js";
 import { fillIn, parseResults } from "./requests.js";
 import { retryDelay, uniform } from "./timing.js";
 
@@ -67,14 +67,6 @@ export class Release {
   }
 }
 
-/** Publishes a question, and lets the event wait for the answer without a lease or an attempt. */
-export class Ask extends Release {
-  constructor(to, payload, fields = {}) {
-    super();
-    this.ask = toJsonValue(toQuestion({ ...fields, to, payload }), "ask", MAX_DEPTH + 1);
-  }
-}
-
 /** Moves the event to quarantine (the dead-letter queue) without further attempts. */
 export class Reject {
   constructor(reason) {
@@ -125,7 +117,7 @@ export class Outage extends errors.RestanteError {
   }
 }
 
-restoreNames({ Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn });
+restoreNames({ Ack, AttemptFailed, Outage, Reject, Release, Turn });
 
 const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 
@@ -141,7 +133,7 @@ const instantiateOutcome = (value) =>
  * Return whether an outcome does more than settle its event.
  * @param {Outcome} outcome
  */
-export const needsMoreScopes = (outcome) => outcome instanceof Turn || outcome instanceof Ask;
+export const needsMoreScopes = (outcome) => outcome instanceof Turn || Boolean(leaseOutcome(outcome).ask);
 const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
 const isResultOrAck = (value) => value instanceof Ack || !(operationOf(value) || isFailure(value));
 
@@ -159,10 +151,7 @@ const OPTION_TYPES = {
   outcome: ["a string", (value) => typeof value === "string"],
   reference: ["a string or a number", (value) => ["string", "number", "bigint"].includes(typeof value)],
   ack: ["a result or an Ack", (value) => isResultOrAck(instantiateOutcome(value))],
-  release: [
-    "a Release, an Ask, an AttemptFailed or an Outage",
-    (value) => value instanceof Release || isFailure(value),
-  ],
+  release: ["a Release, an AttemptFailed or an Outage", (value) => value instanceof Release || isFailure(value)],
   reject: ["a Reject", (value) => value instanceof Reject],
   publish: ["an array", Array.isArray],
   memory: ["an object or an array", (value) => typeof value === "object"],
@@ -555,7 +544,7 @@ function isCausedByOutcome(outcome, error) {
   if (outcome instanceof Ack) return isCausedByResult(outcome, error);
   if (!needsMoreScopes(outcome)) return errors.isContentError(error) && Object.keys(omitNulls(outcome)).length > 0;
   if (error instanceof errors.TurnConflict) return !error.isStale;
-  if (outcome instanceof Ask && (isStale(error) || error instanceof errors.NotFound)) return false;
+  if (leaseOutcome(outcome).ask && (isStale(error) || error instanceof errors.NotFound)) return false;
   if (error instanceof errors.InsufficientScope || error instanceof errors.InvalidScope) return true;
   return error instanceof errors.ApiError && !isTemporary(error);
 }
@@ -592,12 +581,12 @@ function releaseForConflict({ earlierReleases }, { failures = [] }) {
  * @param {SdkError} error
  */
 function releaseForInvalidOutcome(outcome, error) {
-  const isFull = ({ part, problem }) => part === "release" && problem?.type?.endsWith("inbox-full");
-  if (leaseOutcome(outcome).ask && (error instanceof errors.InboxFull || error.failures?.some(isFull))) {
+  const { ask } = leaseOutcome(outcome);
+  if (ask && error instanceof errors.InboxFull) {
     return buildOutageRelease(`There is no room for a question: ${error.message}`, NO_ROOM_SECONDS);
   }
   // An OAuth error does not name the missing scope.
-  const message = `The server did not accept the ${outcome instanceof Ask ? "question" : operationOf(outcome)}: ${error.message}`;
+  const message = `The server did not accept the ${ask ? "question" : operationOf(outcome)}: ${error.message}`;
   const code = (error.slug ?? error.error).replaceAll("-", "_");
   return failAttempt(code, message, outcome instanceof Turn ? "none" : "failed");
 }
@@ -613,8 +602,6 @@ export function outcomeOfResult(delivery, returned, log) {
   const result = instantiateOutcome(returned);
   if (isFailure(result)) return outcomeOfError(delivery, result, log);
   if ((result === undefined || result === null) && delivery.handlerSawStop) return outcomeOfStop(delivery);
-  if (result instanceof Ask) return result;
-  if (result === Ask) return failAttempt("handler_result", "Return new Ask(to, payload), not the class.");
   if (result instanceof Turn) return normalizeTurn(delivery, result, log);
   if (result instanceof Reject) {
     return new Reject(shorten(result.reason, MAX_REASON_LENGTH) || "The handler rejected the event.");
@@ -686,7 +673,10 @@ function classifyThrown(delivery, error, outageErrors) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
   const isAbort = error instanceof errors.Stopped || error?.name === "AbortError";
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
-  const loop = listCauses(error).find((item) => item instanceof errors.AskFailed && item.isLoop);
+  const failedQuestions = listCauses(error).filter((item) => item instanceof errors.AskFailed);
+  const named = failedQuestions.find(({ questionName }) => questionName !== null);
+  if (named) return rejectForQuestion(named);
+  const loop = failedQuestions.find(({ isLoop }) => isLoop);
   // A retry would ask again, which multiplies the work at every level of the chain.
   if (loop) return new Reject(shorten(loop.reason, MAX_REASON_LENGTH));
   const release = releaseForOutage(error, outageErrors);
@@ -694,6 +684,16 @@ function classifyThrown(delivery, error, outageErrors) {
   if (error instanceof AttemptFailed) return buildRelease({ delaySeconds: error.delaySeconds, error: error.failure });
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
 }
+
+/**
+ * Return the Reject for an error of delivery.ask(). A retry would only get the same error.
+ * @param {errors.AskFailed} error
+ */
+const rejectForQuestion = ({ isLoop, questionName, status }) =>
+  new Reject(
+    `${isLoop ? "loop" : "ask_failed"}: The question ${quote(questionName)} has no answer, because ` +
+      `${isLoop ? "the loop limit stopped it" : `it is ${status}`}. A redrive asks again, unless a later step is saved.`,
+  );
 
 /**
  * Return a Release if `error` is an outage or an AggregateError that contains one, or else null. Its `delaySeconds` is
@@ -790,10 +790,10 @@ function rejectForResult(event, code, cause, log) {
 }
 
 /**
- * Return the Release that the worker sends for a failure or an outage.
+ * Return the Release that the worker sends for a failure, an outage or a question.
  * @returns {Settlement}
  */
-const buildRelease = (fields) => Object.assign(new Release(), fields);
+export const buildRelease = (fields) => Object.assign(new Release(), fields);
 
 export const failAttempt = (code, message, outcome) => buildRelease({ error: buildFailure(code, message, outcome) });
 

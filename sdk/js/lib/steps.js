@@ -1,161 +1,55 @@
-/**
- * Saved steps. StepRunner implements delivery.step() for one run of a handler, and gives each result to a StepStore.
- * This file has the store for a worker, and receiver.js has the one for callbacks.
- */
+/** delivery.step(): functions that run once for an event. `delivery.event.steps` holds their results by name. */
 import { jsonSize, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
-import { escapeControls } from "./escape.js";
+import { quote } from "./escape.js";
 import { checkFunction } from "./handler_options.js";
 import { PROXY_LIMIT } from "./http.js";
-import { parseJson, stringifyJson } from "./json.js";
-import { platform } from "./platform.js";
-import { Ack, isTemporary, leaseOutcome, operationOf, outcomeOfError, outcomeOfResult, Reject } from "./settle.js";
-import { retryDelay } from "./timing.js";
+import { copyJson } from "./json.js";
+import { operationOf, Reject } from "./settle.js";
 
 /**
- * @import { Worker } from "./agent.js"
- * @import { Delivery } from "./leases.js"
- * @import { AgentOptions, Client, FinishedStep, Handler, Outcome, SdkError, StepStore } from "./types.js"
+ * @import { Call } from "./calls.js"
+ * @import { HandlerRun } from "./handler_run.js"
+ * @import { FinishedStep, SdkError } from "./types.js"
  */
 
-const MAX_STEPS = 100;
-const MAX_NAME_LENGTH = 100;
-const MAX_RETRY_SECONDS = 5;
+const MAX_STEPS = 1000;
 
-const quote = (name) => escapeControls(JSON.stringify(name));
-const copyJson = (value) => parseJson(stringifyJson(value));
-
-/**
- * Call a handler, wait for its steps, and return its outcome, or null if there is nothing to send.
- * @param {Handler} handler
- * @param {Delivery} delivery
- * @param {StepStore} store
- * @param {AgentOptions["outageErrors"]} outageErrors
- * @returns {Promise<Outcome | null>}
- */
-export async function runHandler(handler, delivery, store, outageErrors) {
-  delivery.stepStore = store;
-  let outcome;
-  try {
-    outcome = outcomeOfResult(
-      delivery,
-      await platform.handlerContext.run(delivery, () => handler(delivery)),
-      store.log,
-    );
-  } catch (error) {
-    outcome = outcomeOfError(delivery, error, store.log, outageErrors);
-  }
-  delivery.hasHandlerEnded = true;
-  return delivery.stepRunner ? delivery.stepRunner.finish(outcome, outageErrors) : outcome;
-}
-
-/** A promise that knows whether any code has asked for its result. */
-class StepPromise extends Promise {
-  isAwaited = false;
-
-  static get [Symbol.species]() {
-    return Promise;
-  }
-
-  // biome-ignore lint/suspicious/noThenProperty: `await`, catch() and Promise.all() all call this method.
-  then(onFulfilled, onRejected) {
-    this.isAwaited = true;
-    return super.then(onFulfilled, onRejected);
-  }
-}
-
-/** Runs the steps of one delivery. `delivery.event.steps` holds the saved results. */
-export class StepRunner {
-  /** Set once the handler's outcome is decided. No function starts and nothing is saved afterwards. */
-  isClosed = false;
+/** The steps of one run. It gives each result to the run's StepStore. */
+export class Steps {
+  /** Whether this run has saved a step. */
+  hasSaved = false;
+  #run;
   #delivery;
-  #store;
   #usedNames = new Set();
-  /** Maps a promise that never rejects to the name of its unfinished step. */
-  #unfinished = new Map();
-  /** The failed steps that were not awaited when they failed. */
-  #failures = [];
-  #runningFunctions = 0;
-  /** The Reject for the first result that could not be saved. */
-  #rejection = null;
+  /** The names of the saved and the unfinished steps, which count towards the limit. */
+  #countedNames;
 
-  /**
-   * @param {Delivery} delivery
-   * @param {StepStore} store
-   */
-  constructor(delivery, store) {
-    this.#delivery = delivery;
-    this.#store = store;
+  /** @param {HandlerRun} run */
+  constructor(run) {
+    this.#run = run;
+    this.#delivery = run.delivery;
+    this.#countedNames = new Set(Object.keys(run.delivery.event.steps ?? {}));
   }
 
-  /** Whether steps are unfinished, and all of them only wait for the server. */
-  get isWaiting() {
-    return this.#unfinished.size > 0 && this.#runningFunctions === 0;
-  }
-
-  /** Implement delivery.step(). Its failure is never an unhandled rejection, which would end the process. */
-  run(name, work) {
-    const promise = new StepPromise((resolve, reject) => this.#run(name, work).then(resolve, reject));
-    const finished = Promise.prototype.then
-      .call(promise, null, (error) => {
-        if (promise.isAwaited) return;
-        this.#failures.push({ promise, error });
-        this.#warn("A step failed before the handler awaited it", name, error?.reason ?? error?.message);
-      })
-      .finally(() => this.#unfinished.delete(finished));
-    this.#unfinished.set(finished, name);
-    return promise;
-  }
-
-  /**
-   * Give the unfinished steps of a handler that has ended time to be saved, and return the outcome to send.
-   * @param {Outcome | null} outcome
-   * @param {AgentOptions["outageErrors"]} outageErrors
-   */
-  async finish(outcome, outageErrors) {
-    if (this.#unfinished.size) await this.#store.waitForSteps(this.#delivery, Promise.all(this.#unfinished.keys()));
-    this.isClosed = true;
-    for (const name of this.#unfinished.values()) this.#warn("A step has outlived its handler, and is not saved", name);
-    const completes = leaseOutcome(outcome) instanceof Ack;
-    const ignored = this.#failures.find(({ promise }) => !promise.isAwaited);
-    if (completes && !ignored) return outcome;
-    if (this.#rejection) return this.#rejection;
-    return completes ? outcomeOfError(this.#delivery, ignored.error, this.#store.log, outageErrors) : outcome;
-  }
-
-  async #run(name, work) {
-    this.#checkCall(name, work);
-    this.#usedNames.add(name);
-    let result;
+  /** @param {Call} call */
+  async run(call, work) {
+    const run = this.#run;
+    const { name } = call;
+    run.reserveName(call, "step", this.#usedNames);
     try {
-      if (!this.#isSaved(name)) await this.#prepare();
+      checkFunction(`The second argument of the step ${quote(name)}`, work);
+      if (!this.#isSaved(name)) await this.#prepare(name);
       // A resumed lease comes with the server's steps.
       if (this.#isSaved(name)) return this.#readSaved(name);
+      if (run.interruption) throw run.interruption.error;
       this.#throwIfStopped();
-      result = await this.#call(work);
     } catch (error) {
-      this.#usedNames.delete(name);
-      throw error;
+      throw run.interrupt(call, error);
     }
-    await this.#save(name, result);
+    const result = await this.#callFunction(call, work);
+    await this.#save(name, result).catch((error) => Promise.reject(run.interrupt(call, error)));
     return this.#readSaved(name);
-  }
-
-  #checkCall(name, work) {
-    checkName(name);
-    checkFunction(`The second argument of the step ${quote(name)}`, work);
-    if (this.#usedNames.has(name)) {
-      throw new errors.ConfigurationError(
-        `The step ${quote(name)} is already running or finished in this run. Give each step its own name. ` +
-          "In a loop, add the loop's index to the name.",
-      );
-    }
-    if (new Set([...Object.keys(this.#delivery.event.steps ?? {}), ...this.#usedNames, name]).size > MAX_STEPS) {
-      throw new errors.ConfigurationError(
-        `The step ${quote(name)} cannot run, because an event can have at most ${MAX_STEPS} steps. ` +
-          "Do more work in each step, or split the work into several events.",
-      );
-    }
   }
 
   #isSaved(name) {
@@ -166,30 +60,45 @@ export class StepRunner {
     return copyJson(this.#delivery.event.steps[name]);
   }
 
-  async #prepare() {
-    if (this.#delivery.hasHandlerEnded) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
+  async #prepare(name) {
+    const { store, calls } = this.#run;
+    if (this.#countedNames.add(name).size > MAX_STEPS) throw new Reject(describeLimit(name));
     // A shutdown could cut off a new step, so the handler stops between two steps.
-    if (this.#store.isStopping && !this.#runningFunctions) this.#delivery.stop("shutdown");
+    if (store.isStopping && !calls.running.size) this.#delivery.stop("shutdown");
     this.#throwIfStopped();
-    await this.#store.prepare(this.#delivery);
+    await store.prepare(this.#delivery);
   }
 
   #throwIfStopped() {
-    this.#delivery.throwIfStopped();
-    if (this.isClosed) throw new errors.Stopped("lease_lost");
+    const { stopReason } = this.#delivery;
+    if (stopReason !== null || this.#run.isClosed) throw new errors.Stopped(stopReason ?? "lease_lost");
   }
 
-  async #call(work) {
-    this.#runningFunctions += 1;
+  /** @param {Call} call */
+  async #callFunction(call, work) {
+    const run = this.#run;
+    run.questions.redriven = null;
+    let result;
     try {
-      return await work();
-    } finally {
-      this.#runningFunctions -= 1;
+      result = await run.calls.runFunction(call, work);
+    } catch (error) {
+      if (call.halt === "waiting") return run.suspend(call);
+      // A library may report an abort with any error.
+      if (this.#delivery.stopReason !== null) run.interrupt(call, new errors.Stopped(this.#delivery.stopReason));
+      this.#usedNames.delete(call.name);
+      this.#countedNames.delete(call.name);
+      for (const name of call.questionNames) run.questions.usedNames.delete(name);
+      throw error;
     }
+    if (call.halt === "waiting") return run.suspend(call);
+    if (call.halt) throw run.interruption.error;
+    if (call.isIncomplete) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
+    return result;
   }
 
   async #save(name, returned) {
-    if (this.isClosed) this.#throwIfStopped();
+    const { store, questions, isClosed } = this.#run;
+    if (isClosed) this.#throwIfStopped();
     let result;
     try {
       // Its fields would be saved as a plain object, which completes the event when the handler returns it.
@@ -200,47 +109,32 @@ export class StepRunner {
     }
     let isStored;
     try {
-      isStored = await this.#store.save(this.#delivery, { name, result });
+      isStored = await store.save(this.#delivery, { name, result });
     } catch (error) {
       if (!(error instanceof errors.ApiError)) throw error;
       throw this.#reject(name, describeRefusal({ name, result }, error), error);
     }
     if (!isStored) this.#throwIfStopped();
+    this.hasSaved = true;
+    this.#delivery.earlierReleases = 0;
+    questions.redriven = null;
+    if (this.#isSaved(name)) return;
     const { event } = this.#delivery;
-    if (!this.#isSaved(name)) event.steps = { ...event.steps, [name]: result };
+    event.steps ??= {};
+    // An assignment would not store the name __proto__.
+    Object.defineProperty(event.steps, name, { value: result, enumerable: true, writable: true, configurable: true });
   }
 
   /** Return a Reject. The sender can read its reason, so only the log has `cause`, which can name keys of the result. */
   #reject(name, reason, cause) {
-    this.#warn("A step's result cannot be saved", name, cause?.message);
-    const rejection = new Reject(reason);
-    this.#rejection ??= rejection;
-    return rejection;
-  }
-
-  #warn(summary, name, detail) {
-    const step = typeof name === "string" ? ` step=${quote(name)}` : "";
-    const error = typeof detail === "string" ? ` error=${detail}` : "";
-    this.#store.log.warn(`${summary} event_id=${this.#delivery.event.event_id}${step}${error}`);
+    this.#run.warn("A step's result cannot be saved", name, cause?.message);
+    return new Reject(reason);
   }
 }
 
-function checkName(name) {
-  if (typeof name !== "string") {
-    throw new errors.ConfigurationError(
-      `A step's name must be a string, but its type is ${typeof name}. Call step(name, function).`,
-    );
-  }
-  const { length } = [...name];
-  if (!length || length > MAX_NAME_LENGTH) {
-    throw new errors.ConfigurationError(
-      `A step's name must have 1 to ${MAX_NAME_LENGTH} characters, but it has ${length}.`,
-    );
-  }
-  if (/\p{Surrogate}/u.test(name)) {
-    throw new errors.ConfigurationError(`The step name ${quote(name)} has a lone surrogate, which is not valid text.`);
-  }
-}
+const describeLimit = (name) =>
+  `too_many_steps: The step ${quote(name)} exceeds the limit, because an event can have at most 1,000 steps. ` +
+  "Do more work in each step, or split the work into several events.";
 
 /** Return the reason of the rejection for a result that is not JSON. It omits the keys that `error` names. */
 function describeInvalid(name, error) {
@@ -257,9 +151,7 @@ function describeInvalid(name, error) {
  * @param {SdkError} error
  */
 function describeRefusal({ name, result }, error) {
-  if (lacksSteps(error)) {
-    return `step_unsupported: The server is too old to save the step ${quote(name)}. Upgrade the server.`;
-  }
+  if (error.errors?.some(({ pointer }) => pointer === "/step/name")) return describeLimit(name);
   if (!(error instanceof errors.PayloadTooLarge)) {
     return (
       `step_invalid: The server refused the step ${quote(name)} (${error.slug}). Return a simpler result, or store ` +
@@ -268,113 +160,13 @@ function describeRefusal({ name, result }, error) {
   }
   // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
   const bytes = error.member("pointer") && error.member("limit_bytes");
-  const limit = bytes ? `${bytes} bytes` : "as many bytes as a payload (256 KiB by default)";
+  const limit = bytes ? `${bytes} bytes` : "8 MiB";
   const cause =
     error.slug === PROXY_LIMIT
       ? "A proxy refuses requests of that size."
-      : `Together with the event's earlier steps, it can have ${limit}.`;
+      : `Together with the event's other steps, questions and answers, it can have ${limit}.`;
   return (
     `step_too_large: The result of the step ${quote(name)} has ${jsonSize(result)} bytes. ${cause} ` +
     "Return a smaller result, or store it elsewhere and return its URL."
   );
-}
-
-/**
- * Return whether `error` is from a server that is too old to know steps.
- * @param {SdkError} error
- */
-export const lacksSteps = (error) =>
-  error instanceof errors.ValidationFailed &&
-  error.errors.some(({ pointer, detail }) => pointer === "/step" && /not a known field/.test(detail));
-
-/**
- * Send a step in its own request, so that it cannot delay or fail a renewal. The lease's end stays as it is.
- * @param {Client} client
- * @param {Delivery} delivery
- * @param {FinishedStep} step
- */
-export async function sendStep(client, delivery, step) {
-  const response = await client.renew(delivery.event.event_id, delivery.generation, { step });
-  if (response.cancel_requested) delivery.stop("cancel_requested");
-}
-
-/**
- * Saves the steps of a worker's handlers. The LeaseRenewer keeps and resumes their leases.
- * @implements {StepStore}
- */
-export class WorkerStepStore {
-  #worker;
-  #client;
-
-  /** @param {Worker} worker */
-  constructor(worker) {
-    this.#worker = worker;
-    this.#client = worker.client.withOptions({ maxRetries: 0 });
-    this.log = worker.log;
-  }
-
-  get isStopping() {
-    return this.#worker.isStopping;
-  }
-
-  /** @param {Delivery} delivery */
-  prepare(delivery) {
-    const canDecide = () => delivery.leaseRemainingMs > 0 || delivery.stopReason !== null || this.#isOver(delivery);
-    return this.#worker.sleep(Infinity, canDecide);
-  }
-
-  /**
-   * Retry for as long as the lease can be resumed, because giving up would waste the step's work.
-   * @param {Delivery} delivery
-   * @param {FinishedStep} step
-   */
-  async save(delivery, step) {
-    const worker = this.#worker;
-    for (let failures = 0; !this.#isOver(delivery); failures += 1) {
-      const { generation } = delivery;
-      const hasChanged = () => delivery.generation !== generation || this.#isOver(delivery);
-      let retryAfter = null;
-      try {
-        await sendStep(this.#client, delivery, step);
-        worker.leases.recordServerReached();
-        return true;
-      } catch (error) {
-        if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) {
-          if (!hasChanged()) worker.leases.planResumption(delivery);
-        } else if (isTemporary(error)) {
-          retryAfter = error.retryAfterSeconds || null;
-          if (!worker.downtime.recordFailure(error) && !failures) {
-            this.log.warn(
-              `Saving a step failed and will be retried event_id=${delivery.event.event_id} error=${error}`,
-            );
-          }
-        } else throw error;
-      }
-      const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
-      await worker.sleep(retryDelay(worker.random, retryAfter, 0.1, maxDelay), hasChanged);
-    }
-    return false;
-  }
-
-  /**
-   * Wait for the length of one lease at most, because the handler may have given up on a function that hangs.
-   * @param {Delivery} delivery
-   * @param {Promise<unknown>} finished
-   */
-  async waitForSteps(delivery, finished) {
-    const worker = this.#worker;
-    let hasFinished = false;
-    finished.then(() => {
-      hasFinished = true;
-      worker.notify();
-    });
-    const isDone = () => hasFinished || this.#isOver(delivery);
-    await worker.sleep(worker.options.leaseSeconds, isDone);
-    await worker.sleep(Infinity, () => isDone() || !delivery.stepRunner.isWaiting); // A result still waits for the server.
-  }
-
-  /** @param {Delivery} delivery */
-  #isOver({ stopReason, stepRunner }) {
-    return this.#worker.closed || stopReason === "lease_lost" || stepRunner.isClosed;
-  }
 }

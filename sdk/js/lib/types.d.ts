@@ -108,17 +108,27 @@ export interface Reservation {
   free(): void | Promise<void>;
 }
 
-/** Where a StepRunner saves results. */
+/** What a handler has returned or thrown. An interruption can bring its own outcome. */
+export interface Ending {
+  result?: unknown;
+  error?: unknown;
+  outcome?: Outcome | null;
+}
+
+/** Where a HandlerRun saves the results of steps. */
 export interface StepStore {
   log: Log;
+  clock: Clock;
   /** True once the worker has been asked to stop. */
   readonly isStopping?: boolean;
-  /** Resolve when a step can start, or when the handler must stop. */
+  /** Resolve when a step can start, or when the handler must stop. Any error interrupts the run. */
   prepare(delivery: Delivery): Promise<void>;
   /** Return true once the step is stored, or false if the handler must stop. Throws an ApiError for a refused step. */
   save(delivery: Delivery, step: wire.FinishedStep): Promise<boolean>;
   /** After the handler has ended, wait for `finished` for a limited time. */
-  waitForSteps?(delivery: Delivery, finished: Promise<unknown>): Promise<void>;
+  waitForSteps(delivery: Delivery, finished: Promise<unknown>): Promise<void>;
+  /** Called with each question, before its answer is looked up. */
+  onQuestion?(question: wire.JsonObject): void;
 }
 
 export interface RequestOptions {

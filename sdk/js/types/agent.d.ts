@@ -20,8 +20,6 @@ export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payl
   readonly generation: number;
   /** The fencing token of the event's ordering key, or null without a key. It increases with every claim of the key. */
   readonly fence: number | null;
-  /** The answer to the event's latest Ask, or null if it has not asked. */
-  readonly answer: wire.Answer | null;
   /** How many events of the ordering key were quarantined, cancelled or expired just before this one. */
   readonly orderingGap: number;
   /** Aborted with a Stopped error when the handler must stop. */
@@ -58,15 +56,64 @@ export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payl
    * gets the saved result without calling `work`. A crash before the save repeats the step, and an error saves nothing.
    * @example
    * const draft = await delivery.step("draft", () => model.write(delivery.payload));
-   * @param name 1 to 100 characters, used once in a run. In a loop, add the index. An event has at most 100 steps.
-   * @param work A plain or async function. Every run gets its result as JSON, so a Date becomes a string.
-   * @throws {ConfigurationError} If the name is invalid or already used, or if the event has too many steps.
-   * @throws {Stopped} If the handler must stop before `work` starts, or if the lease is lost before the save.
-   * @throws {Reject} If the result is not JSON or is too large. The event is rejected unless the handler completes it.
-   * @throws {Outage} In a Receiver that lacks the agent's credentials or cannot reach the server.
+   * @param name 1 to 100 characters, used once in a run. In a loop, add the item's ID. An event has at most 1,000 steps.
+   * @param work A plain or async function. Make choices and check results inside it. Every run gets its result as JSON.
+   * @throws The function's error. Any other error interrupts the run: it decides the outcome even if the handler catches
+   *   it, and no further step starts.
    */
-  step<Value>(name: string, work: () => Value): Promise<Awaited<Value>>;
+  step<Value>(name: string, work: () => Value): Promise<AsJson<Awaited<Value>>>;
+  /**
+   * Ask an agent or a question inbox once for this event, and return the answer. Without an answer, the promise never
+   * settles. The event then waits without a lease or an attempt, and the handler runs again from its start.
+   * @example
+   * const review = await delivery.ask("review", "approvals", { text: "Send this?", proposal: draft });
+   * if (review.decision === "accept") await delivery.step("send", () => send(review.value));
+   * @param name 1 to 100 characters, used once in a run. An event has at most 100 questions.
+   * @param payload It must be the same in every run, as must `to`. Otherwise the event is rejected.
+   * @param options By default, the question is in the event's project and expires in 7 days.
+   * @throws {AskFailed} If the question has ended without a result. Unless you catch this, the event is rejected.
+   */
+  ask<Value = any>(
+    name: string,
+    to: string,
+    payload: object,
+    options?: Omit<PublishOptions, "orderingKey" | "idempotencyKey">,
+  ): Promise<AskResult<Value>>;
 }
+
+/** What a person can decide about a question. */
+export type Decision = "accept" | "edit" | "respond" | "decline";
+
+/** The answer to delivery.ask(). */
+export interface AskResult<Value = any> {
+  /** Null unless a person answered, so no agent's result can look like an acceptance. */
+  decision: Decision | null;
+  /** The accepted or edited proposal, the person's text or choice, or the agent's result. */
+  value: Value;
+  answeredBy: wire.AnsweredBy | null;
+}
+
+type Json = null | boolean | number | string | Json[] | { [key: string]: Json };
+type Method = (...args: any[]) => unknown;
+
+/** A value after it was stored as JSON. A Date becomes a string, undefined becomes null, and methods are gone. */
+export type AsJson<Value> = unknown extends Value
+  ? Value
+  : Value extends Json
+    ? Value
+    : Value extends { toJSON(): infer Plain }
+      ? AsJson<Plain>
+      : Value extends void
+        ? null
+        : Value extends bigint
+          ? number | bigint
+          : Value extends Method | symbol | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown>
+            ? never
+            : Value extends readonly unknown[]
+              ? { [Index in keyof Value]: AsJson<Value[Index]> }
+              : { [Key in keyof Value as FieldName<Key, Value[Key]>]: AsField<Value[Key]> };
+type FieldName<Key, Field> = unknown extends Field ? Key : [Field] extends [Method] ? never : Key;
+type AsField<Field> = Field extends undefined ? undefined : AsJson<Field>;
 
 /** Any value that JSON can represent, including class instances and objects with `toJSON`. */
 type Result = null | boolean | number | bigint | string | object;
@@ -85,15 +132,6 @@ export class Release {
   constructor(options?: { delaySeconds?: number | null });
   readonly delaySeconds: number | null;
 }
-/**
- * Publishes a question to an agent or a question inbox. The event waits without a lease or an attempt, and a handler
- * then gets it again with `delivery.answer`. By default, the question is in the event's project and expires in 7 days.
- */
-export class Ask extends Release {
-  constructor(to: string, payload: wire.JsonObject, fields?: Omit<PublishOptions, "orderingKey" | "idempotencyKey">);
-  /** The question. */
-  readonly ask: { recipients: string[]; payload: wire.JsonObject; type?: string };
-}
 /** Moves the event to quarantine (the dead-letter queue). `reason` is truncated to 2,000 characters. */
 export class Reject {
   constructor(reason: string);
@@ -106,7 +144,7 @@ export class Reject {
 export class Turn {
   constructor(parts?: {
     ack?: Ack | Result;
-    release?: Release | Ask | AttemptFailed | Outage | null;
+    release?: Release | AttemptFailed | Outage | null;
     reject?: Reject | null;
     publish?: Publication[];
     /**
@@ -147,7 +185,7 @@ export class Outage extends Error {
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
 // biome-ignore lint/suspicious/noConfusingVoidType: A handler may end with a call that returns nothing.
-export type HandlerResult = void | undefined | Result | Ack | Ask | Release | Reject | Turn;
+export type HandlerResult = void | undefined | Result | Ack | Release | Reject | Turn;
 /** Handles one event. Throwing anything but a Release, a Reject or an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 

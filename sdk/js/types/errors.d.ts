@@ -39,7 +39,9 @@ export class AskTimedOut extends RestanteError {
 /** A question ended without a result. */
 export class AskFailed extends RestanteError {
   /** It is "unverified" if `requirePerson` was set and no person gave the result. */
-  status: "quarantined" | "cancelled" | "expired" | "unroutable" | "unverified";
+  status: "quarantined" | "cancelled" | "expired" | "erased" | "unroutable" | "unverified";
+  /** The name that was passed to delivery.ask(), or null for any other question. */
+  questionName: string | null;
   /**
    * Why it ended. For quarantine, it starts with rejected, attempts_exhausted, release_loop or loop. The rest is the
    * last error, which the agent may have written.

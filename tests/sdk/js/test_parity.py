@@ -63,5 +63,5 @@ def test_sdks_have_the_same_error_classes(javascript_api: dict[str, list[str]]) 
     }
     python_only = {"RestanteError", "LoginBusy", "LoginExpired", "LoginDenied"}
     python_only |= {"ProjectRequired", "PublishScopeMissing", "HandlerExit"}
-    python_only |= {"Ask", "Reject", "Release"}  # JavaScript can throw any object.
+    python_only |= {"Reject", "Release"}  # JavaScript can throw any object.
     assert python - python_only == set(javascript_api["errors"])

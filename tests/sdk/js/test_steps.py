@@ -32,7 +32,7 @@ PRELUDE = """
 import { appendFileSync, existsSync, readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Agent, Ask, Client, Reject } from "restante-agent";
+import { Agent, Client, Reject } from "restante-agent";
 import { Receiver } from "restante-agent/callbacks";
 
 const record = (value) => (appendFileSync("records", `${JSON.stringify(value)}\\n`), value);
@@ -200,9 +200,9 @@ def test_step_is_not_repeated_after_an_ask_a_retry_or_a_redrive(
 ) -> None:
     reviewer = server.agent()
     program = f"""
-    await new Agent(new Client(), async ({{ step, answer, attempts, redriven }}) => {{
+    await new Agent(new Client(), async ({{ step, ask, attempts, redriven }}) => {{
       const draft = await step("draft", () => record("draft"));
-      if (!answer) return new Ask("{reviewer.client_id}", {{ draft }});
+      await ask("review", "{reviewer.client_id}", {{ draft }});
       const sent = await step("send", () => record("send"));
       if (redriven) return [draft, sent];
       if (attempts === 1) throw new Error(record("failure"));
@@ -294,7 +294,7 @@ def test_frozen_worker_saves_nothing_if_another_has_its_event(agent: Agent) -> N
 @pytest.mark.parametrize(
     ("result", "code"),
     [
-        ('"secret".repeat(30_000)', "step_too_large"),  # It fits only without the first step.
+        ('"secret".repeat(1_390_000)', "step_too_large"),  # It fits only without the first step.
         ('"secret".repeat(3_000_000)', "step_too_large"),
         ("({ secret: new Map() })", "step_invalid"),
     ],

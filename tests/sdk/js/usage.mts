@@ -1,8 +1,8 @@
 // Calls that TypeScript must accept, and mistakes that it must reject. This file is never run.
-import { Agent, Ask, AttemptFailed, Client, type Delivery, Release, Turn } from "restante-agent";
+import { Agent, AttemptFailed, Client, type Delivery, Release, Turn } from "restante-agent";
 import { Receiver } from "restante-agent/callbacks";
 import { ScheduleExists } from "restante-agent/errors";
-import { makeDelivery } from "restante-agent/testing";
+import { getQuestions, makeDelivery, runHandler } from "restante-agent/testing";
 import type { Receipt } from "restante-agent/types";
 
 interface Task {
@@ -25,7 +25,7 @@ await client.leases.settle({ ack: claim, reject: claim.events.map((event) => ({ 
 await client.events.cancel(sent.event_id);
 new Agent(client, (delivery) => delivery.report("half way"));
 new Agent(client, ({ event }) => event.payload.text.length);
-new Agent(client, ({ payload, answer }: Delivery<Task>) => answer?.result ?? new Ask("approvals", payload));
+new Agent(client, ({ payload, ask }: Delivery<Task>) => ask("a", "approvals", payload, { expiresInSeconds: 60 }));
 new Turn({ release: new AttemptFailed("busy", "", { delaySeconds: 5 }), memory: { task } });
 const receiver = new Receiver(({ payload }: Delivery<Task>) => payload.text, { secrets: ["secret"], client });
 (await receiver.fetch(new Request("https://example.com"))).status;
@@ -41,15 +41,19 @@ new Release({ error: { code: "busy" } });
 // @ts-expect-error: The worker's state is not public.
 new Agent(client, (delivery) => delivery.claimId);
 
-const approve = async ({ payload, answer }: Delivery<Task>) => (answer ? 2n ** 60n : new Ask("approvals", payload));
-const question = await approve(makeDelivery(task, { orderingKey: "k", event_id: "evt_1", producer: { name: "shop" } }));
-await approve(makeDelivery(task, { answer: "accept", question }));
-await approve(makeDelivery(task, { answer: { decision: "edit", value: 5, answeredBy: null } }));
+// @ts-expect-error: An answer comes from ask().
+new Agent(client, (delivery) => delivery.answer);
+
+const approve = async ({ payload, ask }: Delivery<Task>) => (await ask<number>("review", "approvals", payload)).value;
+const delivery = makeDelivery(task, { orderingKey: "k", event_id: "evt_1", producer: { name: "shop" } });
+(await runHandler(approve, delivery))?.toFixed();
+getQuestions(delivery).review.payload.text;
+makeDelivery(task, { answers: { a: "accept", b: { decision: "edit", value: 5, answeredBy: null }, c: { result: 1 } } });
 new Agent(client, approve);
 // @ts-expect-error
 makeDelivery(task, { attempt: 2 });
 // @ts-expect-error
-makeDelivery(task, { answer: "approve" });
+makeDelivery(task, { answers: { a: "approve" } });
 // @ts-expect-error
 await approve(makeDelivery({ text: 5 }));
 
@@ -60,7 +64,18 @@ new Agent(client, async (delivery) => {
   const text: string = await delivery.step("text", async () => count);
   // @ts-expect-error: A step takes a function, not its promise.
   await delivery.step("started", draft);
-  return text;
+  const dated = await delivery.step("dated", () => ({
+    at: new Date(),
+    days: [new Date()],
+    note: task as Task | undefined,
+  }));
+  const plain: { at: string; days: string[]; note: Task | undefined } = dated;
+  // @ts-expect-error: A Date becomes a string.
+  dated.at.getTime();
+  const nothing: null = await delivery.step("nothing", () => {});
+  const parsed: Task = await delivery.step("parsed", () => JSON.parse(text));
+  const stored: Receipt = await delivery.step("receipt", () => receipt);
+  return [plain, nothing, parsed, stored];
 });
 makeDelivery(task, { steps: makeDelivery(task, { steps: { count: 1 } }).event.steps });
 await client.renew(claim[0], { step: { name: "count", result: null } });

@@ -1,10 +1,13 @@
-const { Ask } = require("restante-agent");
-const { makeDelivery } = require("restante-agent/testing");
+const { AskFailed } = require("restante-agent");
+const { getQuestions, makeDelivery, runHandler } = require("restante-agent/testing");
 
-const handle = ({ event, answer }) => answer?.result.decision ?? new Ask("approvals", event.payload);
+const handle = async ({ payload, ask }) => (await ask("review", "approvals", payload)).decision;
+const answer = (review) => runHandler(handle, makeDelivery({}, { answers: { review } }));
 
-test("the handler asks, and then returns the decision", () => {
-  const question = handle(makeDelivery({ text: "Refund?" }));
-  expect(question).toStrictEqual(new Ask("approvals", { text: "Refund?" }));
-  expect(handle(makeDelivery({}, { answer: "accept", question }))).toBe("accept");
+test("the handler asks, and then returns the decision", async () => {
+  const delivery = makeDelivery({ text: "Refund?" });
+  await runHandler(handle, delivery);
+  expect(getQuestions(delivery)).toStrictEqual({ review: { to: "approvals", payload: { text: "Refund?" } } });
+  expect(await answer("accept")).toBe("accept");
+  await expect(answer({ status: "expired" })).rejects.toThrow(AskFailed);
 });

@@ -8,7 +8,6 @@ import { after, test } from "node:test";
 
 import {
   Agent,
-  Ask,
   AttemptFailed,
   Client,
   catchUp,
@@ -80,22 +79,24 @@ test("large integers keep their digits in questions, answers, progress, memory a
   const drain = (owner, handler) => new Agent(owner, handler).run({ untilEmpty: true, handleSignals: false });
   const payload = { ids: [1152921506151679042n, -(2n ** 63n) - 1n, 10n ** 40n + 1n] };
   const sent = await client.publish(client.agentId, payload);
-  await drain(client, (delivery) => {
-    delivery.report(delivery.payload);
-    return new Ask(other.agentId, delivery.payload);
-  });
-  await drain(other, (delivery) => delivery.payload);
   let event;
-  await drain(client, (delivery) => {
+  const handle = async (delivery) => {
     event = delivery.event;
-    return new Turn({ ack: event.answer.result, memory: { ids: event.payload } });
-  });
+    delivery.report(delivery.payload);
+    const { value } = await delivery.ask("echo", other.agentId, delivery.payload);
+    return new Turn({ ack: value, memory: { ids: event.payload } });
+  };
+  await drain(client, handle);
+  await drain(other, (delivery) => delivery.payload);
+  await drain(client, handle);
   const { result } = await client.receipts.get(sent.event_id);
   const { entries } = await client.memory.list();
   assert.deepEqual([event.progress, event.answer.question, result, entries[0].value], Array(4).fill(payload));
 
-  const made = makeDelivery(payload, { answer: { result, eventId: event.answer.event_id }, question: payload }).event;
-  assert.deepEqual([Object.keys(made).sort(), made.answer], [Object.keys(event).sort(), event.answer]);
+  const { answer, ...fields } = event;
+  const made = makeDelivery(payload, { answers: { echo: { result, eventId: answer.event_id } } });
+  await made.ask("echo", other.agentId, payload);
+  assert.deepEqual([Object.keys(made.event).sort(), made.event.answers], [Object.keys(fields).sort(), event.answers]);
 });
 
 test("ten concurrent handlers process each ordering key in order", async () => {

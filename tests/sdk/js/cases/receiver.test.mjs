@@ -6,10 +6,12 @@ import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 
-import { Ask, AttemptFailed, Outage, parseJson, Reject, Release, stringifyJson, Turn } from "restante-agent";
+import { AttemptFailed, Outage, parseJson, Reject, Release, stringifyJson, Turn } from "restante-agent";
 import { Receiver } from "restante-agent/callbacks";
 
-import { createFixture, networkFailure, ok, problem, recordingLog, requestBodies } from "./support.mjs";
+import { createFixture, importLib, networkFailure, ok, problem, recordingLog, requestBodies } from "./support.mjs";
+
+const { systemClock } = await importLib("timing");
 
 const EVENT = { event_id: "evt_1", project: "demo", type: "task", payload: {}, attempts: 1, claim_generation: 1 };
 const NOW = Math.floor(Date.now() / 1000);
@@ -129,7 +131,7 @@ test("a refusal is explained only in the log, and a retry in the same second is 
     [{}, 401, /replay/],
     [{ body: "{}" }, 401, /any secret/],
     [{ body: null }, 401, /not a JSON object/],
-    [{ body: new Uint8Array(33 * 2 ** 20 + 1) }, 413, /too large/],
+    [{ body: new Uint8Array(40 * 2 ** 20 + 1) }, 413, /too large/],
   ]) {
     const { status, body } = await post(receiver, { ...sign(), ...change });
     assert.deepEqual([status, body], [expected, ""]);
@@ -144,10 +146,10 @@ test("a notification never reaches the handler, but an event of its type does", 
   assert.equal((await post(receiver, sign({ ...EVENT, type: "inbox_updated" }))).body.result, "handled");
 });
 
-test("an Ask or a Turn is an outage without credentials or without the API", async () => {
+test("a question or a Turn is an outage without credentials or without the API", async () => {
   const { client, inbox } = createFixture();
   inbox.before = networkFailure;
-  for (const handler of [() => new Ask("approvals", {}), () => new Turn()]) {
+  for (const handler of [({ ask }) => ask("review", "approvals", {}), () => new Turn()]) {
     assert.match((await deliver(handler)).body.outage.reason, /Set RESTANTE_URL/);
     assert.match((await deliver(handler, { client })).body.outage.reason, /could not send/);
   }
@@ -175,11 +177,9 @@ test("steps are saved despite a lost response, and leave the callback's lease as
 test("a step that could not be saved does not run, and is an outage", async () => {
   const handler = ({ step }) => step("a", assert.fail);
   assert.match((await deliver(handler)).body.outage.reason, /Set RESTANTE_URL/);
-  const unknownField = { pointer: "/step", detail: "is not a known field. Check its spelling or remove it." };
   for (const [respond, reason] of [
     [() => problem(401, "unauthenticated"), /Set RESTANTE_URL/],
     [() => problem(404, "not-found"), /Set RESTANTE_URL/],
-    [() => problem(422, "validation-error", { errors: [unknownField] }), /Upgrade the server/],
     [networkFailure, /could not/],
   ]) {
     const { inbox, send } = await createCallback();
@@ -214,10 +214,41 @@ test("a receiver rejects the event if its handler hides a result that cannot be 
   assert.match(body.reason, /^step_invalid/);
 });
 
-test("a request has room for the largest payload and the largest steps", async () => {
-  const text = "x".repeat(8 * 2 ** 20);
+test("a receiver hands its job back between two steps, once half of its time has passed", async (t) => {
+  const { now } = systemClock;
+  let elapsed = 0;
+  t.mock.method(systemClock, "now", () => now() + elapsed);
+  const { row, send } = await createCallback();
+  const { status, body } = await send(async ({ step }) => {
+    for (let n = 0; n < 16; n += 1) await step(`step-${n}`, () => (elapsed += 210)).catch(() => {});
+    return "done";
+  }, 600);
+  assert.deepEqual([status, body, row.event.steps], [409, { delay_seconds: 0 }, { "step-0": 210, "step-1": 420 }]);
+
+  const late = await (await createCallback()).send(({ step }) => {
+    elapsed += 400;
+    return step("first", () => (elapsed += 10)).then(() => "done");
+  }, 600);
+  assert.equal(late.body.result, "done");
+});
+
+test("a receiver responds once it has sent a question", async () => {
+  const { row, send } = await createCallback();
+  const { status } = await send(({ ask, step }) =>
+    Promise.all([step("tool", () => ask("review", "approvals", {})), step("other", () => 1)]),
+  );
+  assert.deepEqual([status, row.questions[0].name, row.event.steps], [202, "review", { other: 1 }]);
+});
+
+test("a receiver reports an outage of its API even if the handler catches it", async () => {
+  const { status } = await deliver(({ step }) => step("a", assert.fail).catch(() => "done"));
+  assert.equal(status, 503);
+});
+
+test("a request can have almost 40 MiB", async () => {
+  const text = "x".repeat(13 * 2 ** 20);
   const receiver = createReceiver(async ({ step }) => (await step("a", assert.fail)).length);
-  const { body } = await post(receiver, sign({ ...EVENT, payload: { text }, steps: { a: text } }));
+  const { body } = await post(receiver, sign({ ...EVENT, payload: { text }, steps: { a: text, b: text } }));
   assert.equal(body.result, text.length);
 });
 

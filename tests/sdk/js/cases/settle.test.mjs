@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Ack, Agent, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "restante-agent";
+import { Ack, Agent, AttemptFailed, Outage, Reject, Release, Turn } from "restante-agent";
 
 import {
   AGENT,
@@ -218,10 +218,10 @@ test("an outcome can be returned or thrown, as an instance or as its class", asy
 });
 
 test("an outcome that a framework catches is logged", async () => {
-  for (const [Outcome, ...values] of [[Ask, "approvals", {}], [Reject], [Release], [AttemptFailed], [Outage]]) {
+  for (const Outcome of [Reject, Release, AttemptFailed, Outage]) {
     const tool = async () => {
       await null;
-      throw new Outcome(...values);
+      throw new Outcome();
     };
     const { acked, warnings } = await handleOnce(() => tool().catch(() => "The tool failed."));
     assert.equal(acked, 1);

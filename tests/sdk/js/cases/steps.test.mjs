@@ -2,48 +2,23 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, Ask, ConfigurationError, Outage, Reject, Release, Turn } from "restante-agent";
+import { ConfigurationError, Reject, Release } from "restante-agent";
 import { makeDelivery } from "restante-agent/testing";
 
 import {
   createFixture,
+  createJob,
   createSuspendFixture,
+  HOUR,
+  mustNotRun,
   networkFailure,
   problem,
-  recordingLog,
   requestBodies,
+  runOnce,
   runUntilEmpty,
   settlements,
+  stoppedBy,
 } from "./support.mjs";
-
-const HOUR = 3600;
-const mustNotRun = () => assert.fail("The function must not run.");
-const stoppedBy = (reason) => ({ name: "Stopped", reason });
-
-/** Return a fixture with one event, and that event's row. */
-function createJob(fixture = createFixture()) {
-  return { ...fixture, row: fixture.inbox.row(fixture.inbox.publish()) };
-}
-
-/** Run `handler` once, and then stop the agent. Rethrows a failed assertion, and returns the warnings. */
-async function runOnce({ client }, handler, options = {}) {
-  const log = recordingLog();
-  let failure;
-  const handle = async (delivery) => {
-    try {
-      return await handler(delivery, agent);
-    } catch (error) {
-      if (error instanceof assert.AssertionError) failure = error;
-      throw error;
-    } finally {
-      agent.stop();
-    }
-  };
-  const agent = new Agent(client, handle, { stream: false, log, drainSeconds: HOUR, ...options });
-  await agent.run({ handleSignals: false });
-  if (failure) throw failure;
-  return log.warnings;
-}
 
 test("a first run and a later run get the same result, in their own copies", async () => {
   const results = [
@@ -77,23 +52,62 @@ test("an invalid name or function is refused", async () => {
 });
 
 test("a name is used once in a run, unless its function has thrown", async () => {
-  const { step } = makeDelivery({}, { steps: { saved: 1 } });
-  await assert.rejects(
-    step("finished", () => Promise.reject(new RangeError())),
-    RangeError,
-  );
-  await Promise.all([step("finished", () => 1), step("saved", mustNotRun)]);
-  step("running", () => new Promise(() => {}));
-  for (const name of ["finished", "saved", "running"]) await assert.rejects(step(name, mustNotRun), /loop's index/);
+  for (const name of ["finished", "saved", "running"]) {
+    const { step } = makeDelivery({}, { steps: { saved: 1 } });
+    await assert.rejects(
+      step("finished", () => Promise.reject(new RangeError())),
+      RangeError,
+    );
+    await Promise.all([step("finished", () => 1), step("saved", mustNotRun)]);
+    step("running", () => new Promise(() => {})).catch(() => {});
+    await assert.rejects(step(name, mustNotRun), /item's ID.*list in a step/);
+  }
 });
 
-test("saved and running steps count towards the limit of 100", async () => {
-  const steps = Object.fromEntries(Array.from({ length: 99 }, (_, n) => [`saved-${n}`, n]));
+test("saved and running steps count towards the limit of 1,000, and failed steps do not", async () => {
+  const steps = Object.fromEntries(Array.from({ length: 999 }, (_, n) => [`saved-${n}`, n]));
   const { step } = makeDelivery({}, { steps });
-  await step("saved-0", mustNotRun);
-  const running = step("hundredth", () => "fits");
-  await assert.rejects(step("another", mustNotRun), /at most 100 steps/);
-  assert.deepEqual([await running, await step("saved-98", mustNotRun)], ["fits", 98]);
+  await assert.rejects(
+    step("failing", () => Promise.reject(new RangeError())),
+    RangeError,
+  );
+  step("last", () => new Promise(() => {})).catch(() => {});
+  assert.equal(await step("saved-998", mustNotRun), 998);
+  await assert.rejects(step("another", mustNotRun), { reason: /at most 1,000 steps/ });
+});
+
+test("a step does not read or copy the earlier ones", async () => {
+  const { step, event } = makeDelivery({}, { steps: { earlier: 1 } });
+  await step("first", () => 1);
+  event.steps = new Proxy(event.steps, { ownKeys: mustNotRun });
+  assert.equal(await step("second", () => 2), 2);
+});
+
+test("a step carries the run report, so that a crash loses no cost", async () => {
+  const job = createJob();
+  await runOnce(job, (delivery) =>
+    delivery.step("draft", () => {
+      delivery.run = { costUsd: 1 };
+    }),
+  );
+  assert.deepEqual(requestBodies(job.inbox, "renew")[0].run, { cost_usd: 1 });
+});
+
+test("a saved step restarts the counts of attempts and releases", async () => {
+  const job = createJob();
+  Object.assign(job.row, { generation: 9 }).event.attempts = 4;
+  await runOnce(job, async (delivery) => {
+    assert.equal(delivery.attempts, 5);
+    await delivery.step("a", () => 1);
+    assert.deepEqual([delivery.attempts, delivery.max_attempts], [1, 5]);
+    return new Release();
+  });
+  job.row.due = 0;
+  await runOnce(job, () => new Release());
+  assert.deepEqual(
+    settlements(job.inbox, "release").map(({ delay_seconds }) => delay_seconds),
+    [1, 1],
+  );
 });
 
 test("a stopped handler gets its saved results, but starts no step", async () => {
@@ -102,7 +116,7 @@ test("a stopped handler gets its saved results, but starts no step", async () =>
   await assert.rejects(step("new", mustNotRun), stoppedBy("shutdown"));
 });
 
-test("a result that is not JSON keeps its name used, and is not quoted in the reason", async (t) => {
+test("a result that is not JSON is not quoted in the reason", async (t) => {
   t.mock.method(console, "warn", () => {});
   const cycle = {};
   cycle.secret = cycle;
@@ -112,7 +126,6 @@ test("a result that is not JSON keeps its name used, and is not quoted in the re
     assert.ok(thrown instanceof Reject);
     assert.match(thrown.reason, /^step_invalid: .*"draft"/);
     assert.doesNotMatch(thrown.reason, /secret/);
-    await assert.rejects(step("draft", mustNotRun), /loop's index/);
     assert.equal(event.steps, undefined);
   }
   await assert.rejects(
@@ -121,10 +134,10 @@ test("a result that is not JSON keeps its name used, and is not quoted in the re
   );
 });
 
-test("a test delivery applies the server's default limit to all results together", async () => {
-  const { step } = makeDelivery({}, { steps: { earlier: "x".repeat(200_000) } });
+test("a test delivery applies the server's limit to all results together", async () => {
+  const { step } = makeDelivery({}, { steps: { earlier: "x".repeat(7 * 2 ** 20) } });
   assert.equal(await step("small", () => 1), 1);
-  const thrown = await step("draft", () => "x".repeat(100_000)).catch((error) => error);
+  const thrown = await step("draft", () => "x".repeat(2 ** 20)).catch((error) => error);
   assert.match(thrown.reason, /^step_too_large: .*"draft"/);
 });
 
@@ -251,28 +264,13 @@ test("a refused result rejects the event, with the remedy and without the server
     [problem(413, "payload-too-large", { pointer: "/step/result" }), /^step_too_large: .*"draft".*its URL/],
     [{ status: 413, headers: { "content-type": "text/html" }, body: "" }, /^step_too_large: .*"draft".*proxy/],
     [invalid("/step/result/secret", "is too deep"), /^step_invalid: .*"draft"/],
-    [invalid("/step", "is not a known field. Check its spelling or remove it."), /"draft".*Upgrade the server/],
+    [invalid("/step/name", "exceeds the limit"), /"draft".*at most 1,000 steps/],
   ]) {
     const job = createJob();
     job.inbox.before = ({ body }) => (body?.step ? response : null);
     await runOnce(job, ({ step }) => step("draft", () => "secret".repeat(1000)));
     assert.match(job.row.reason, reason);
     assert.doesNotMatch(job.row.reason, /secret/);
-  }
-});
-
-test("a handler that catches the rejection can only complete the event", async () => {
-  for (const [ending, status] of [
-    [() => "fallback", "completed"],
-    [() => Promise.reject(new Error("wrapped")), "quarantined"],
-    [() => new Release(), "quarantined"],
-    [() => new Outage("down"), "quarantined"],
-    [() => new Ask("approvals", {}), "quarantined"],
-    [() => new Turn({ release: new Release() }), "quarantined"],
-  ]) {
-    const job = createJob();
-    await runOnce(job, ({ step }) => step("draft", () => new Map()).catch(ending));
-    assert.equal(job.row.status, status);
   }
 });
 
@@ -323,11 +321,21 @@ test("a failed step that the handler did not await fails the attempt, and is log
   assert.match(warnings[0], /await.*"forgotten"/);
 });
 
+test("a step that is retried after its handler has failed leaves that failure as the outcome", async () => {
+  const job = createJob();
+  await runOnce(job, ({ step }) => {
+    const retry = () => step("late", mustNotRun).catch(retry);
+    const outer = step("outer", () => job.clock.sleep(1).then(retry));
+    return Promise.all([outer, Promise.reject(new RangeError())]);
+  });
+  assert.deepEqual([job.row.error.code, job.row.event.steps], ["RangeError", undefined]);
+});
+
 test("a failure that the handler awaits and catches is not reported", async () => {
   const job = createJob();
   const warnings = await runOnce(job, async ({ step }) => {
     try {
-      await step("", mustNotRun);
+      await step("a", () => JSON.parse(""));
     } catch {
       return "handled";
     }

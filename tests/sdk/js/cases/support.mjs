@@ -1,7 +1,10 @@
 /** Test helpers: a fake server behind `fetch`, a fake clock, and fixtures that combine them with a client. */
+import assert from "node:assert/strict";
+
 import { Agent, Client } from "restante-agent";
 
 export const AGENT = "agt_0190000000007000800000000000000a";
+export const PERSON = { id: "opr_1", email: "ana@example.com" };
 const BASE = "http://localhost:8000";
 const AGENT_PATH = `/api/v1/agents/${AGENT}`;
 
@@ -79,8 +82,23 @@ export class FakeInbox {
       generation: 0,
       due: 0,
       effects: [],
+      questions: [],
     });
     return event_id;
+  }
+
+  /** End the latest question of a row, as a person if `fields` is a decision. */
+  answer(row, fields) {
+    const { name, step, recipients, payload } = row.questions.at(-1);
+    const byPerson = { result: { decision: fields, value: payload.proposal ?? null }, answered_by: PERSON };
+    const answer = { event_id: "evt_q", status: "completed", result: null, answered_by: null, redriven: false };
+    Object.assign(
+      answer,
+      { to: recipients[0], question: payload, step },
+      typeof fields === "string" ? byPerson : fields,
+    );
+    row.event.answers = { ...row.event.answers, [name]: answer };
+    row.due = 0;
   }
 
   row(eventId) {
@@ -245,13 +263,20 @@ export class FakeInbox {
       const seconds = body.lease_seconds ?? row.deadline - this.clock.now();
       row.deadline = this.clock.now() + seconds;
       row.progress = body.progress ?? row.progress;
-      if (body.step) row.event.steps = { [body.step.name]: body.step.result, ...row.event.steps };
-      return ok({ lease_remaining_ms: seconds * 1000, cancel_requested: Boolean(row.cancel) });
+      const renewed = { lease_remaining_ms: seconds * 1000, cancel_requested: Boolean(row.cancel) };
+      if (!body.step) return ok(renewed);
+      row.event.steps = { [body.step.name]: body.step.result, ...row.event.steps };
+      Object.assign(row.event, { attempts: 1, saved_generation: row.generation });
+      return ok({ ...renewed, attempts: 1, max_attempts: row.event.max_attempts });
     }
     const status = { ack: "completed", reject: "quarantined", release: "pending" }[operation];
     Object.assign(row, { status, result: body.result, error: body.error, reason: body.reason, endedAs: "released" });
     if (operation === "release" && !body.error) row.event.attempts -= 1;
-    row.due = this.clock.now() + (body.delay_seconds ?? 0);
+    row.due = body.ask ? Infinity : this.clock.now() + (body.delay_seconds ?? 0);
+    if (body.ask) {
+      row.questions.push(body.ask);
+      row.event.saved_generation = row.generation;
+    }
     return ok({ event_id: eventId, status });
   }
 
@@ -334,4 +359,33 @@ export function createSuspendFixture(t) {
     fetch,
   });
   return { machine, inbox, client };
+}
+
+export const HOUR = 3600;
+export const mustNotRun = () => assert.fail("The function must not run.");
+export const stoppedBy = (reason) => ({ name: "Stopped", reason });
+
+/** Return a fixture with one event, and that event's row. */
+export function createJob(fixture = createFixture()) {
+  return { ...fixture, row: fixture.inbox.row(fixture.inbox.publish()) };
+}
+
+/** Run `handler` once, and then stop the agent. Rethrows a failed assertion, and returns the warnings. */
+export async function runOnce({ client }, handler, options = {}) {
+  const log = recordingLog();
+  let failure;
+  const handle = async (delivery) => {
+    try {
+      return await handler(delivery, agent);
+    } catch (error) {
+      if (error instanceof assert.AssertionError) failure = error;
+      throw error;
+    } finally {
+      agent.stop();
+    }
+  };
+  const agent = new Agent(client, handle, { stream: false, log, drainSeconds: HOUR, ...options });
+  await agent.run({ handleSignals: false });
+  if (failure) throw failure;
+  return log.warnings;
 }

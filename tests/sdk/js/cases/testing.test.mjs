@@ -2,22 +2,50 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Ack, Agent, Ask, AttemptFailed, Client, Outage, Reject, Release, renderUntrusted, Turn } from "restante-agent";
+import { Ack, Agent, AttemptFailed, Client, Outage, Reject, Release, renderUntrusted, Turn } from "restante-agent";
 import { Stopped } from "restante-agent/errors";
-import { makeDelivery } from "restante-agent/testing";
+import { getQuestions, makeDelivery, runHandler } from "restante-agent/testing";
 
-const question = new Ask("approvals", { text: "Refund?", proposal: { orderId: 7 } });
+const question = { text: "Refund?", proposal: { orderId: 7 } };
+const review = ({ ask }) => ask("firstReview", "approvals", question);
 
-test("an answer has the shape of a real one", () => {
-  for (const [given, result, isFromPerson] of [
-    ["accept", { decision: "accept", value: { orderId: 7 } }, true],
-    ["decline", { decision: "decline", value: null }, true],
-    [{ decision: "edit", value: { orderId: 8 }, answeredBy: null }, { decision: "edit", value: { orderId: 8 } }, false],
-    [{ status: "expired" }, null, false],
+test("a handler gets its answers by name", async () => {
+  const run = (firstReview) => runHandler(review, makeDelivery({}, { answers: { firstReview } }));
+  for (const [given, ...expected] of [
+    ["accept", "accept", { orderId: 7 }, true],
+    ["decline", "decline", null, true],
+    [{ decision: "edit", value: { orderId: 8 } }, "edit", { orderId: 8 }, true],
+    [{ result: 42 }, null, 42, false],
   ]) {
-    const { answer, attempts, generation } = makeDelivery({}, { answer: given, question });
-    assert.deepEqual([answer.result, answer.answered_by !== null, attempts, generation], [result, isFromPerson, 1, 2]);
+    const { decision, value, answeredBy } = await run(given);
+    assert.deepEqual([decision, value, answeredBy !== null], expected);
   }
+  await assert.rejects(run({ status: "expired" }), { name: "AskFailed", questionName: "firstReview" });
+  await assert.rejects(run({ question: { text: "Other" } }), { reason: /^question_changed/ });
+});
+
+test("a handler that waits has no result, and its questions can be read in order", async () => {
+  const delivery = makeDelivery({}, { answers: { firstReview: "accept" } });
+  const handler = async ({ ask, step }) => {
+    (await review({ ask })).value.orderId = 8;
+    return step("tool", () => ask("facts", "bob", {}));
+  };
+  assert.equal(await runHandler(handler, delivery), undefined);
+  assert.deepEqual(Object.entries(getQuestions(delivery)), [
+    ["firstReview", { to: "approvals", payload: question }],
+    ["facts", { to: "bob", payload: {} }],
+  ]);
+  await assert.rejects(runHandler(handler, delivery), /new one for each run/);
+});
+
+test("a question ends its run under fake timers", async (t) => {
+  t.mock.method(globalThis, "setTimeout", () => {});
+  assert.equal(await runHandler(review, makeDelivery()), undefined);
+});
+
+test("runHandler throws an interruption that the handler has caught", async () => {
+  const handler = ({ step }) => step("a", () => 1).catch(() => "done");
+  await assert.rejects(runHandler(handler, makeDelivery({}, { stopReason: "shutdown" })), Stopped);
 });
 
 test("every method of a delivery works without a server", () => {
@@ -38,10 +66,9 @@ test("every method of a delivery works without a server", () => {
 test("a mistake gets advice", () => {
   assert.throws(() => makeDelivery("Hello"), /payload must be an object/);
   assert.throws(() => makeDelivery({}, { attempt: 2 }), /attempts.*not attempt/);
-  assert.throws(() => makeDelivery({}, { answer: "approve" }), /accept, edit/);
-  assert.throws(() => makeDelivery({}, { answer: { total: 3 } }), /result.*not total/);
-  assert.throws(() => makeDelivery({}, { question }), /needs an answer/);
-  assert.throws(() => makeDelivery({}, { answer: "accept", question: new Reject("no") }), /the handler's Ask/);
+  assert.throws(() => makeDelivery({}, { answers: { a: "approve" } }), /accept, edit/);
+  assert.throws(() => makeDelivery({}, { answers: { a: { total: 3 } } }), /result.*not total/);
+  assert.throws(() => makeDelivery({}, { answer: "accept" }), /answers.*not answer/);
   assert.throws(() => makeDelivery({}, { stopReason: "cancel" }), /cancel_requested/);
 });
 
@@ -50,8 +77,7 @@ test("outcomes compare by value", () => {
     ...[Ack, AttemptFailed, Outage, Reject].map((Outcome) => (text) => new Outcome(text)),
     (text) => new Release({ delaySeconds: text.length }),
     (text) => new AttemptFailed("busy", "", { reference: text }),
-    (text) => new Ask(text, {}),
-    (text) => new Turn({ release: new Ask("approvals", { text }) }),
+    (text) => new Turn({ reject: new Reject(text) }),
   ]) {
     assert.deepEqual(build("same"), build("same"));
     assert.notDeepEqual(build("same"), build("other"));

@@ -1,0 +1,109 @@
+/** Sending a step's result to the server. This file has the StepStore of a worker, and receiver.js has that of a callback. */
+import * as errors from "./errors.js";
+import { isTemporary } from "./settle.js";
+import { retryDelay } from "./timing.js";
+
+/**
+ * @import { Worker } from "./agent.js"
+ * @import { Delivery } from "./leases.js"
+ * @import { Client, FinishedStep, StepStore } from "./types.js"
+ */
+
+const MAX_RETRY_SECONDS = 5;
+
+/**
+ * Send a step in its own request, so that it cannot delay or fail a renewal. The lease's end stays as it is.
+ * @param {Client} client
+ * @param {Delivery} delivery
+ * @param {FinishedStep} step
+ */
+export async function sendStep(client, delivery, step) {
+  const { event, generation, run } = delivery;
+  const response = await client.renew(event.event_id, generation, { step, run });
+  // The server forgives earlier failures after a step.
+  event.attempts = response.attempts ?? event.attempts;
+  event.max_attempts = response.max_attempts ?? event.max_attempts;
+  if (response.cancel_requested) delivery.stop("cancel_requested");
+}
+
+/**
+ * Saves the steps of a worker's handlers. The LeaseRenewer keeps and resumes their leases.
+ * @implements {StepStore}
+ */
+export class WorkerStepStore {
+  #worker;
+  #client;
+
+  /** @param {Worker} worker */
+  constructor(worker) {
+    this.#worker = worker;
+    this.#client = worker.client.withOptions({ maxRetries: 0 });
+    this.log = worker.log;
+    this.clock = worker.clock;
+  }
+
+  get isStopping() {
+    return this.#worker.isStopping;
+  }
+
+  /** @param {Delivery} delivery */
+  prepare(delivery) {
+    const canDecide = () => delivery.leaseRemainingMs > 0 || delivery.stopReason !== null || this.#isOver(delivery);
+    return this.#worker.sleep(Infinity, canDecide);
+  }
+
+  /**
+   * Retry for as long as the lease can be resumed, because giving up would waste the step's work.
+   * @param {Delivery} delivery
+   * @param {FinishedStep} step
+   */
+  async save(delivery, step) {
+    const worker = this.#worker;
+    for (let failures = 0; !this.#isOver(delivery); failures += 1) {
+      const { generation } = delivery;
+      const hasChanged = () => delivery.generation !== generation || this.#isOver(delivery);
+      let retryAfter = null;
+      try {
+        await sendStep(this.#client, delivery, step);
+        worker.leases.recordServerReached();
+        return true;
+      } catch (error) {
+        if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) {
+          if (!hasChanged()) worker.leases.planResumption(delivery);
+        } else if (isTemporary(error)) {
+          retryAfter = error.retryAfterSeconds || null;
+          if (!worker.downtime.recordFailure(error) && !failures) {
+            this.log.warn(
+              `Saving a step failed and will be retried event_id=${delivery.event.event_id} error=${error}`,
+            );
+          }
+        } else throw error;
+      }
+      const maxDelay = Math.min(MAX_RETRY_SECONDS, 2 ** failures);
+      await worker.sleep(retryDelay(worker.random, retryAfter, 0.1, maxDelay), hasChanged);
+    }
+    return false;
+  }
+
+  /**
+   * Wait for the length of one lease at most, because the handler may have given up on a function that hangs.
+   * @param {Delivery} delivery
+   * @param {Promise<unknown>} finished
+   */
+  async waitForSteps(delivery, finished) {
+    const worker = this.#worker;
+    let hasFinished = false;
+    finished.then(() => {
+      hasFinished = true;
+      worker.notify();
+    });
+    const isDone = () => hasFinished || this.#isOver(delivery);
+    await worker.sleep(worker.options.leaseSeconds, isDone);
+    await worker.sleep(Infinity, () => isDone() || !delivery.handlerRun.isSaving); // A result still waits for the server.
+  }
+
+  /** @param {Delivery} delivery */
+  #isOver({ stopReason, handlerRun }) {
+    return this.#worker.closed || stopReason === "lease_lost" || handlerRun.isClosed;
+  }
+}
