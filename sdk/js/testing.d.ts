@@ -16,9 +16,7 @@ export interface DeliveryOptions
    */
   answers?: Record<
     string,
-    | "accept"
-    | "decline"
-    | ({ decision?: Decision; value?: unknown } & Overrides<NonNullable<wire.ClaimedEvent["answers"]>[string]>)
+    "accept" | "decline" | ({ decision?: Decision; value?: unknown } & Overrides<wire.NamedAnswer>)
   >;
   producer?: Partial<wire.Producer>;
   /** Why the handler must stop. It also aborts the delivery's signal. */

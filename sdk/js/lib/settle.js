@@ -132,6 +132,7 @@ const instantiateOutcome = (value) =>
 /**
  * Return whether an outcome does more than settle its event.
  * @param {Outcome} outcome
+ * @returns {outcome is Turn | (Settlement & {ask: object})}
  */
 export const needsMoreScopes = (outcome) => outcome instanceof Turn || Boolean(leaseOutcome(outcome).ask);
 const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
@@ -455,8 +456,8 @@ const settlementItem = ({ event: { event_id, claim_generation }, run }, settleme
   toFields({ event_id, claim_generation, ...settlement, run });
 
 /**
- * Send `outcome`, and return the outcome that the server accepted. An invalid result rejects the event, and any other
- * invalid content fails the attempt.
+ * Send `outcome`, and return the outcome that the server accepted. An invalid result or an oversized question rejects
+ * the event, and any other invalid content fails the attempt.
  * @param {Client} client
  * @param {Delivery} delivery
  * @param {Outcome} outcome
@@ -474,10 +475,10 @@ export async function settleOnce(client, delivery, outcome, log) {
       return reject;
     }
     // If a turn failed because the claim scope was withdrawn, this request fails too, and the turn can be retried.
-    const release = releaseForConflict(delivery, error) ?? releaseForInvalidOutcome(outcome, error);
-    await sendOutcome(client, delivery, release);
+    const replacement = releaseForConflict(delivery, error) ?? replaceInvalidOutcome(outcome, error);
+    await sendOutcome(client, delivery, replacement);
     log.warn(`The server rejected the handler's outcome event_id=${delivery.event.event_id} error=${error.message}`);
-    return release;
+    return replacement;
   }
 }
 
@@ -576,14 +577,20 @@ function releaseForConflict({ earlierReleases }, { failures = [] }) {
 }
 
 /**
- * Return the release that replaces any other refused outcome. Only a question to a full inbox uses no attempt.
+ * Return what replaces any other refused outcome. It fails the attempt, unless a limit has prevented a question.
  * @param {Outcome} outcome
  * @param {SdkError} error
  */
-function releaseForInvalidOutcome(outcome, error) {
+function replaceInvalidOutcome(outcome, error) {
   const { ask } = leaseOutcome(outcome);
   if (ask && error instanceof errors.InboxFull) {
     return buildOutageRelease(`There is no room for a question: ${error.message}`, NO_ROOM_SECONDS);
+  }
+  if (ask && error instanceof errors.PayloadTooLarge) {
+    return new Reject(
+      `question_too_large: The question ${quote(ask.name)} has ${jsonSize(ask.payload)} bytes. It must fit into the ` +
+        "payload limit, and into 8 MiB together with the event's steps, questions and answers. Send a URL instead.",
+    );
   }
   // An OAuth error does not name the missing scope.
   const message = `The server did not accept the ${ask ? "question" : operationOf(outcome)}: ${error.message}`;

@@ -81,7 +81,7 @@ export interface AgentState {
   next_page_token: string | null;
 }
 
-/** How an event's latest question has ended. */
+/** How one of an event's questions has ended. */
 export interface Answer {
   /** The ID of the question. */
   event_id: string;
@@ -96,6 +96,8 @@ export interface Answer {
   question: JsonObject | null;
   /** Whether the event was redriven after this answer. */
   redriven: boolean;
+  /** Present if the question is quarantined, as in `last_error`. */
+  quarantine_reason?: string | null;
 }
 
 /** The member who answered a question in the console. */
@@ -303,8 +305,12 @@ export interface ClaimedEvent extends Event {
   progress: JsonObject | null;
   /** The results of the steps that renewals have saved, by name. Present if there are any. */
   steps?: JsonObject | null;
-  /** Present if the event has asked. */
+  /** The answers to the questions that had a `name`. Present if there are any. */
+  answers?: Record<string, NamedAnswer> | null;
+  /** The latest answer. Present if the event has asked. */
   answer?: Answer | null;
+  /** The claim that last saved a step or asked a question. Present if one did. */
+  saved_generation?: number | null;
   /**
    * The number of events just before this one in its ordering key that were quarantined, cancelled or expired.
    * Present if there are any.
@@ -401,9 +407,12 @@ export interface DirectoryEntry {
 export interface Event extends ReleaseResponse {
   /** The event's position in the inbox, starting at 1. Null while the event is scheduled. */
   sequence_number: number | null;
-  /** The number of attempts so far. A redrive resets the count. */
+  /** The number of attempts so far. A new step, an answer and a redrive restart the count. */
   attempts: number;
-  /** The number of failed attempts after which the event moves to quarantine. */
+  /**
+   * The number of failed attempts after which the event moves to quarantine. It falls as the event approaches 100
+   * failed attempts in all.
+   */
   max_attempts: number;
   /** The event's position among the events with its ordering key, or null. */
   ordering_sequence: number | null;
@@ -579,6 +588,14 @@ export interface MemoryWriteResult {
   /** An RFC 3339 timestamp in UTC, with microseconds. */
   updated_at: string;
   deleted: boolean;
+}
+
+/** How a question with a name has ended. */
+export interface NamedAnswer extends Answer {
+  /** The recipient's name or ID, as the question gave it. */
+  to: string;
+  /** Present if the question named a step. */
+  step?: string | null;
 }
 
 /** The recipient's current connection. */
@@ -830,8 +847,8 @@ export interface RenewItem {
   /** A JSON object of up to 4096 bytes that replaces the previous progress. */
   progress?: JsonObject | null;
   /**
-   * A step to save for the event's later claims. The sender never receives it. An event can have 100 steps, whose
-   * results together can be as large as a payload.
+   * A step to save for the event's later claims. The sender never receives it. A new step restarts the count of
+   * failed attempts. An event can have 1,000 steps, and 8 MiB of results, questions and answers.
    */
   step?: FinishedStep | null;
   /** The ID of the event whose lease to renew. */
@@ -852,6 +869,10 @@ export interface RenewResponse {
   superseded: boolean;
   /** Whether the event's `expires_at` has passed. */
   deadline_passed: boolean;
+  /** Present with `step`: the event's new count. */
+  attempts?: number | null;
+  /** Present with `step`: its new limit. */
+  max_attempts?: number | null;
 }
 
 /** A problem that keeps the agent from handling any event, such as a provider that is down. */
@@ -1026,6 +1047,8 @@ export interface SettleResult {
   cancel_requested?: boolean | null;
   superseded?: boolean | null;
   deadline_passed?: boolean | null;
+  attempts?: number | null;
+  max_attempts?: number | null;
 }
 
 /** An entry in an event's timeline, such as a release. */

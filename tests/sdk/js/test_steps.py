@@ -195,6 +195,10 @@ def test_killed_jobs_continue_on_other_workers(agent_on_backend: Agent) -> None:
     assert set(lost.values()) == {1}
 
 
+def redrive(server: SdkServer, event_id: str) -> None:
+    server.command.text("quarantine", "redrive", event_id, "--tenant", server.tenant, "--reason=x")
+
+
 def test_step_is_not_repeated_after_an_ask_a_retry_or_a_redrive(
     server: SdkServer, agent: Agent
 ) -> None:
@@ -215,9 +219,60 @@ def test_step_is_not_repeated_after_an_ask_a_retry_or_a_redrive(
         (question,) = wait_until(lambda: list(client.claim()), "a question")
         client.ack(question, result="yes")
     agent.wait_for_status(event_id, "quarantined")
-    server.command.text("quarantine", "redrive", event_id, "--tenant", server.tenant, "--reason=x")
+    redrive(server, event_id)
     assert agent.wait_for_status(event_id, "completed").result == ["draft", "send"]
     assert agent.read_records() == ["draft", "send", "failure", "rejection"]
+
+
+def test_job_of_1000_steps_completes(agent: Agent) -> None:
+    event_id = agent.publish()
+    agent.run("""
+    await drain(async ({ step }) => {
+      let total = 0;
+      for (let n = 0; n < 1000; n += 1) total += await step(`row-${n}`, () => 1);
+      return total;
+    });
+    """)
+    assert agent.client.receipts.get(event_id).result == 1000
+
+
+@pytest.mark.parametrize(
+    ("payload", "ending", "code"),
+    [
+        ("({ secret: redriven || generation })", "ack", "question_changed"),
+        ("({ secret: 1 })", "reject", "ask_failed"),
+    ],
+)
+def test_redrive_asks_the_question_that_caused_the_quarantine(
+    server: SdkServer, agent: Agent, payload: str, ending: str, code: str
+) -> None:
+    reviewer = server.agent()
+    event_id = agent.publish()
+    agent.start(f"""
+    await new Agent(new Client(), async ({{ ask, step, generation, redriven }}) => {{
+      return (await step("tool", () => ask("review", "{reviewer.client_id}", {payload}))).value;
+    }}).run();
+    """)
+    with reviewer.client() as client:
+        (question,) = wait_until(lambda: list(client.claim()), "a question")
+        if ending == "ack":
+            client.ack(question)
+        else:
+            client.reject(question, reason="secret")
+        reason = str(agent.wait_for_status(event_id, "quarantined").last_error)
+        assert f'{code}: The question "review"' in reason
+        assert "secret" not in reason
+        redrive(server, event_id)
+        (question,) = wait_until(lambda: list(client.claim()), "the question again")
+        client.ack(question, result="yes")
+    assert agent.wait_for_status(event_id, "completed").result == "yes"
+
+
+@pytest.mark.parametrize("size", [300_000, 20_000_000])
+def test_question_that_is_too_large_rejects_the_event(agent: Agent, size: int) -> None:
+    event_id = agent.publish()
+    agent.run(f'await drain(({{ ask }}) => ask("a", "approvals", {{ text: "x".repeat({size}) }}));')
+    assert "question_too_large" in str(agent.wait_for_status(event_id, "quarantined").last_error)
 
 
 def test_save_survives_a_lost_response(agent: Agent) -> None:
