@@ -199,7 +199,7 @@ export class HandlerRun {
       const message =
         `The name ${quote(call.name)} is already used for a ${kind} in this run. Give each ${kind} its own name. ` +
         "In a loop, add the item's ID to the name, or get the list in a step and add the index.";
-      throw this.interrupt(call, new errors.ConfigurationError(message), new Reject(message));
+      throw this.interrupt(call, new errors.ConfigurationError(message), new Reject(`name_reused: ${message}`));
     }
     usedNames.add(call.name);
   }

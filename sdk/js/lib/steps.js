@@ -133,7 +133,7 @@ export class Steps {
 }
 
 const describeLimit = (name) =>
-  `too_many_steps: The step ${quote(name)} exceeds the limit, because an event can have at most 1,000 steps. ` +
+  `step_invalid: The step ${quote(name)} exceeds the limit, because an event can have at most 1,000 steps. ` +
   "Do more work in each step, or split the work into several events.";
 
 /** Return the reason of the rejection for a result that is not JSON. It omits the keys that `error` names. */

@@ -110,8 +110,12 @@ export type AsJson<Value> = unknown extends Value
           : Value extends Method | symbol | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown>
             ? never
             : Value extends readonly unknown[]
-              ? { [Index in keyof Value]: AsJson<Value[Index]> }
+              ? AsArray<Value>
               : { [Key in keyof Value as FieldName<Key, Value[Key]>]: AsField<Value[Key]> };
+// TypeScript expands a mapped array at once, which never ends for a recursive type. So only tuples are mapped.
+type AsArray<Items extends readonly unknown[]> = number extends Items["length"]
+  ? AsJson<Items[number]>[]
+  : { [Index in keyof Items]: AsJson<Items[Index]> };
 type FieldName<Key, Field> = unknown extends Field ? Key : [Field] extends [Method] ? never : Key;
 type AsField<Field> = Field extends undefined ? undefined : AsJson<Field>;
 

@@ -75,7 +75,9 @@ new Agent(client, async (delivery) => {
   const nothing: null = await delivery.step("nothing", () => {});
   const parsed: Task = await delivery.step("parsed", () => JSON.parse(text));
   const stored: Receipt = await delivery.step("receipt", () => receipt);
-  return [plain, nothing, parsed, stored];
+  type Nested = string | Nested[] | { [key: string]: Nested | undefined };
+  const nested: Nested = await delivery.step("nested", (): Nested => text);
+  return [plain, nothing, parsed, stored, nested];
 });
 makeDelivery(task, { steps: makeDelivery(task, { steps: { count: 1 } }).event.steps });
 await client.renew(claim[0], { step: { name: "count", result: null } });

@@ -76,7 +76,7 @@ test("invalid arguments fail the attempt, and a repeated name rejects the event"
   }
   const job = createJob();
   await runOnce(job, ({ step }) => step("a", () => 1).then(() => step("a", mustNotRun).catch(ignore)));
-  assert.match(job.row.reason, /"a" is already/);
+  assert.match(job.row.reason, /^name_reused: .*"a" is already/);
 });
 
 test("a step whose function was stopped saves nothing, even if it catches the error", async () => {

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { AskFailed, Reject } from "restante-agent";
+import { makeDelivery } from "restante-agent/testing";
 
 import { createJob, HOUR, importLib, mustNotRun, PERSON, runUntilEmpty } from "./support.mjs";
 
@@ -67,10 +68,8 @@ test("only a person's answer has a decision", async () => {
   }
 });
 
-test("reading delivery.answer points to ask", async () => {
-  await runJob((delivery) => assert.throws(() => delivery.answer, /delivery\.ask/)).then(({ row }) =>
-    assert.equal(row.status, "completed"),
-  );
+test("reading delivery.answer points to ask", () => {
+  assert.throws(() => makeDelivery().answer, /delivery\.ask/);
 });
 
 test("a question without a result rejects the event, unless the handler catches the error", async () => {
