@@ -74,7 +74,7 @@ def render_type(schema: Schema, *, is_request: bool) -> str:
     if "items" in schema:
         item = render_type(schema["items"], is_request=is_request)
         return f"({item})[]" if "|" in item else f"{item}[]"
-    if find_references(values := schema.get("additionalProperties")):
+    if find_references(values := schema.get("additionalProperties", {})):
         return f"Record<string, {render_type(values, is_request=is_request)}>"
     if is_request and schema.get("format") == "date-time":
         return "string | Date"
