@@ -14,8 +14,8 @@ export class Call {
   isRunning = false;
   /** Whether a nested step was refused because the handler had ended. */
   isIncomplete = false;
-  /** The names of the questions that a step's function has asked. */
-  questionNames = [];
+  /** Each of these frees the name of a step or question that a step's function has called. */
+  nameReleases = [];
 
   /**
    * @param {string} name

@@ -7,7 +7,15 @@ import * as errors from "./errors.js";
 import { quote } from "./escape.js";
 import { platform } from "./platform.js";
 import { Questions } from "./questions.js";
-import { Ack, buildRelease, leaseOutcome, outcomeOfError, outcomeOfResult, Reject } from "./settle.js";
+import {
+  Ack,
+  buildRelease,
+  findFailedQuestion,
+  leaseOutcome,
+  outcomeOfError,
+  outcomeOfResult,
+  Reject,
+} from "./settle.js";
 import { Steps } from "./steps.js";
 
 /**
@@ -66,7 +74,10 @@ export class HandlerRun {
     const own = ending && !this.interruption ? this.#addOutcome(ending, outageErrors, log) : null;
     await this.#waitForSteps();
     this.isClosed = true;
-    if (!this.interruption && this.questions.pending) return { outcome: buildRelease({ ask: this.questions.pending }) };
+    const pending = !this.interruption && this.questions.pending;
+    // A question that has failed came before the pending one, which would make its failure final.
+    const hasFailedQuestion = own?.outcome instanceof Reject && findFailedQuestion(own.error);
+    if (pending && !hasFailedQuestion) return { outcome: buildRelease({ ask: pending }) };
     let decided = this.interruption ? this.#addOutcome(this.interruption, [], log) : own;
     const ignored = this.#failures.find(({ call }) => !call.isAwaited);
     if (ignored && leaseOutcome(decided.outcome) instanceof Ack) decided = this.#addOutcome(ignored, outageErrors, log);
@@ -202,6 +213,7 @@ export class HandlerRun {
       throw this.interrupt(call, new errors.ConfigurationError(message), new Reject(`name_reused: ${message}`));
     }
     usedNames.add(call.name);
+    for (const step of call.enclosing) step.nameReleases.push(() => usedNames.delete(call.name));
   }
 
   warn(summary, name, detail) {

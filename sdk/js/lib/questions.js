@@ -20,7 +20,7 @@ export class Questions {
   pending = null;
   /** A failed question to ask again if the run ends in a Reject. Any later progress makes its failure final. */
   redriven = null;
-  usedNames = new Set();
+  #usedNames = new Set();
   #run;
 
   /** @param {HandlerRun} run */
@@ -31,9 +31,8 @@ export class Questions {
   /** @param {Call} call */
   async ask(call, to, payload, options) {
     const run = this.#run;
-    const { name, enclosing } = call;
-    run.reserveName(call, "question", this.usedNames);
-    for (const step of enclosing) step.questionNames.push(name);
+    const { name } = call;
+    run.reserveName(call, "question", this.#usedNames);
     let question;
     try {
       question = buildQuestion(call, to, payload, options);
@@ -63,7 +62,6 @@ export class Questions {
     const { stopReason } = run.delivery;
     if (stopReason !== null) throw run.interrupt(call, new errors.Stopped(stopReason));
     this.pending ??= question;
-    this.redriven = null;
     return run.suspend(call);
   }
 }

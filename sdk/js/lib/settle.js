@@ -680,10 +680,9 @@ function classifyThrown(delivery, error, outageErrors) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
   const isAbort = error instanceof errors.Stopped || error?.name === "AbortError";
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
-  const failedQuestions = listCauses(error).filter((item) => item instanceof errors.AskFailed);
-  const named = failedQuestions.find(({ questionName }) => questionName !== null);
-  if (named) return rejectForQuestion(named);
-  const loop = failedQuestions.find(({ isLoop }) => isLoop);
+  const failedQuestion = findFailedQuestion(error);
+  if (failedQuestion) return rejectForQuestion(failedQuestion);
+  const loop = listCauses(error).find((item) => item instanceof errors.AskFailed && item.isLoop);
   // A retry would ask again, which multiplies the work at every level of the chain.
   if (loop) return new Reject(shorten(loop.reason, MAX_REASON_LENGTH));
   const release = releaseForOutage(error, outageErrors);
@@ -691,6 +690,10 @@ function classifyThrown(delivery, error, outageErrors) {
   if (error instanceof AttemptFailed) return buildRelease({ delaySeconds: error.delaySeconds, error: error.failure });
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
 }
+
+/** Return the AskFailed of delivery.ask() that `error` is or wraps, if any. */
+export const findFailedQuestion = (error) =>
+  listCauses(error).find((item) => item instanceof errors.AskFailed && item.questionName !== null);
 
 /**
  * Return the Reject for an error of delivery.ask(). A retry would only get the same error.

@@ -87,7 +87,7 @@ export class Steps {
       if (this.#delivery.stopReason !== null) run.interrupt(call, new errors.Stopped(this.#delivery.stopReason));
       this.#usedNames.delete(call.name);
       this.#countedNames.delete(call.name);
-      for (const name of call.questionNames) run.questions.usedNames.delete(name);
+      for (const release of call.nameReleases) release();
       throw error;
     }
     if (call.halt === "waiting") return run.suspend(call);

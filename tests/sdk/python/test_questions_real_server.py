@@ -150,6 +150,16 @@ def test_redrive_asks_only_the_question_that_caused_the_quarantine(job):
     assert job.asked == ["first", "optional", "last", "last"]
 
 
+def test_failed_question_ends_the_job_before_a_parallel_one_is_asked(job):
+    async def handle(delivery):
+        asks = [delivery.ask(text, job.to, {"text": text}) for text in "ab"]
+        return [answer.value for answer in await asyncio.gather(*asks)]
+
+    assert read_error(job.run(handle, None)).startswith("ask_failed")
+    job.redrive()
+    assert (job.run(handle, 1, 2).result, job.asked) == ([1, 2], ["a", "a", "b"])
+
+
 def test_caught_failure_is_not_asked_again_after_another_quarantine(job):
     fallback = Mock(side_effect=[*[TimeoutError] * 5, "fallback"])
 

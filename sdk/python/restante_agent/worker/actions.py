@@ -58,8 +58,8 @@ RETRIED_ERRORS = (*errors.TRANSIENT_ERRORS, *errors.ACCESS_ERRORS, errors.Idempo
 async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> Outcome:
     """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
 
-    A refused result rejects the event. A version conflict or a question to a full inbox postpones
-    it. Any other refused content counts as a failed attempt.
+    A refused result or a question that is too large rejects the event. A version conflict or a
+    question to a full inbox postpones it. Any other refused content counts as a failed attempt.
     If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
     """
     event_id, ending = delivery.event.event_id, get_ending(action)
@@ -72,12 +72,12 @@ async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action
             result = ending.result if isinstance(ending, Ack) else None
             await send_action(client, delivery, _reject_refused_result(event_id, result, error))
             return Outcome.REJECTED
-        release = _find_conflict_retry(delivery, error) or _release_refused_action(action, error)
-        await send_action(client, delivery, release)
+        fallback = _find_conflict_retry(delivery, error) or _replace_refused_action(action, error)
+        await send_action(client, delivery, fallback)
         log.warning(
             "The server rejected the handler's outcome event_id=%s error=%s", event_id, error
         )
-        return get_outcome(release)
+        return get_outcome(fallback)
     return get_outcome(action)
 
 
@@ -233,7 +233,9 @@ def action_for_error(
     raised = _flatten(error)
     if all(isinstance(item, errors.Stopped) for item in raised):
         return action_for_stop(delivery)
-    if reject := reject_for_loop(error) or _reject_for_question(error):
+    failed_question = _reject_for_question(error)
+    delivery.has_failed_question = failed_question is not None
+    if reject := reject_for_loop(error) or failed_question:
         return reject
     if outage := find_outage(error, outage_errors):
         return outage
@@ -261,7 +263,10 @@ def handle_error(
 
 def apply_interruption(delivery: WorkerDelivery, action: Action | None) -> Action | None:
     """Return what to send for a run that has ended. The handler's `action` cannot undo an interruption."""
-    match cause := delivery.interruption:
+    cause = delivery.interruption
+    if isinstance(cause, Waiting) and delivery.has_failed_question:
+        cause = None  # That question came first, and asking this one would make its failure final.
+    match cause:
         case None:
             is_rejected = action is not None and isinstance(get_ending(action), Reject)
             return (is_rejected and delivery.question_to_repeat) or action
@@ -467,6 +472,8 @@ def _is_caused_by_content(action: Action, error: errors.ApiError | errors.Invali
 
 def _is_caused_by_result(action: Action, error: errors.ApiError) -> bool:
     """Return whether the refused content is the result, not another part of the action."""
+    if isinstance(action, Waiting):
+        return False
     if error.slug == errors.PROXY_LIMIT or isinstance(action, Ack):
         return True
     ending = get_ending(action)
@@ -503,16 +510,20 @@ def _find_conflict_retry(delivery: WorkerDelivery, error: Exception) -> Release 
     return Release(Jitter().uniform(1, 2) * 2**delivery.earlier_releases)
 
 
-def _release_refused_action(
+def _replace_refused_action(
     action: Action, error: errors.ApiError | errors.InvalidScope
-) -> AnyRelease:
-    asks = isinstance(get_ending(action), Waiting)
-    cause = error.ask_error if isinstance(error, errors.TurnConflict) else error
-    if asks and isinstance(cause, errors.InboxFull):
-        return make_outage(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
+) -> AnyRelease | Reject:
+    if isinstance(action, Waiting) and isinstance(error, errors.PayloadTooLarge):
+        return Reject(
+            f"question_too_large: The question {action.name!r} has"
+            f" {len(_json.dumps(action.question.payload))} bytes. It must fit into the payload limit,"
+            " and into 8 MiB together with the event's steps, questions and answers. Send a URL instead."
+        )
+    if isinstance(action, Waiting) and isinstance(error, errors.InboxFull):
+        return make_outage(f"There is no room for a question: {error}", NO_ROOM_SECONDS)
     code = error.slug.replace("-", "_") if isinstance(error, errors.ApiError) else error.error
-    name = "question" if asks and cause else "turn" if isinstance(action, Turn) else "outcome"
-    message = f"The server did not accept the {name}: {cause or error}"
+    name = {Waiting: "question", Turn: "turn"}.get(type(action), "outcome")
+    message = f"The server did not accept the {name}: {error}"
     outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
     return _normalize_release(AttemptFailed(code, message, outcome=outcome))
 

@@ -283,6 +283,7 @@ class WorkerDelivery(Delivery):
         self.unsent_progress: Mapping[str, Any] | None = None
         self.sent_run: RunReport | None = None
         self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
+        self.has_failed_question = False  # An `AskFailed` of `ask` has left the handler.
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
         claims_without_progress = event.claim_generation - event.saved_generation
         self.earlier_releases = max(0, claims_without_progress - event.attempts)

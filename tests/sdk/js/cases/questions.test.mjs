@@ -88,6 +88,27 @@ test("a question without a result rejects the event, unless the handler catches 
   assert.deepEqual((await runJob(catching, { status: "expired" })).row.result, [true, false]);
 });
 
+test("a failed question ends the job before a parallel one is asked", async () => {
+  const handler = ({ ask }) => Promise.all(["a", "b"].map((name) => ask(name, "approvals", {})));
+  const job = await runJob(handler, { status: "expired" });
+  assert.deepEqual([job.row.status, listNames(job)], ["quarantined", ["a"]]);
+  await redrive(job, "a");
+  assert.deepEqual(listNames(job), ["a", "a"]);
+});
+
+test("a failed step can be called again with the calls in its function", async () => {
+  const { ask, step } = makeDelivery({}, { answers: { review: "accept" } });
+  const calls = [];
+  const work = async () => {
+    await step("inner", () => calls.push("inner"));
+    await ask("review", "approvals", {});
+    if (calls.push("send") === 2) throw new RangeError();
+  };
+  await assert.rejects(step("outer", work), RangeError);
+  await step("outer", work);
+  assert.deepEqual(calls, ["inner", "send", "send"]);
+});
+
 test("a redrive asks again only if the failed question causes the quarantine", async () => {
   const refuse = () => new Reject("no answer");
   for (const [onFailure, asked] of [

@@ -84,7 +84,7 @@ def test_next_worker_gets_the_answer(
     assert peer.receipts.get(event_id).result == [None, 42, None]
 
 
-@pytest.mark.parametrize("problem", ["recipient", "too-large", "scope", "full"])
+@pytest.mark.parametrize("problem", ["recipient", "too_large", "scope", "full"])
 def test_refused_question_fails_the_attempt_unless_the_inbox_is_full(
     real_server: SdkServer, peer: Client, run_worker: RunWorker, problem: str
 ) -> None:
@@ -93,7 +93,7 @@ def test_refused_question_fails_the_attempt_unless_the_inbox_is_full(
         real_server.administer("PATCH", f"agents/{peer.agent_id}", max_pending=1)
         peer.publish(peer.agent_id, {})
     to = "nobody" if problem == "recipient" else peer.agent_id
-    payload = {"to": to, "size": 270_000 if problem == "too-large" else 1}
+    payload = {"to": to, "size": 270_000 if problem == "too_large" else 1}
     event_id = peer.publish(asker.client_id, payload, max_attempts=1).event_id
     run_worker(asker)
     receipt = peer.receipts.get(event_id)
