@@ -24,8 +24,9 @@ from restante.ids import Prefix, decode_id, new_id
 from restante.members.accounts import create_member
 from restante.models.callbacks import Callback, CallbackAttempt, DeliveryOutcome
 from restante.models.members import Member, Role
-from restante.questions.answering import Decision, Reply, answer_question
+from restante.questions.answering import Reply, answer_question
 from restante.questions.inboxes import create_question_inbox
+from restante.questions.payload import Decision
 from restante.storage.clock import database_now
 from tests.support.sample_history import write_sample_history
 from tests.support.world import Caller, World, verbs

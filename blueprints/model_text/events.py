@@ -25,8 +25,7 @@ from restante.inbox.reading.receipts import get_receipt_with_cause
 from restante.inbox.state import reports
 from restante.lifecycle import Status
 from restante.permissions.principal import Principal
-from restante.questions.answering import Decision
-from restante.questions.payload import decode_string, parse_question
+from restante.questions.payload import Decision, decode_string, parse_question
 
 Event = dict[str, Any]
 """A claimed event as the API returns it. Its payload, progress, steps and answer are `orjson.Fragment`s."""

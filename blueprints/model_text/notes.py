@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any
 
 from restante.lifecycle import Status
-from restante.questions.answering import Decision
+from restante.questions.payload import Decision
 
 OLD_AGE = timedelta(days=2)
 

@@ -50,6 +50,7 @@ from restante.models.types import not_null
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import (
+    Decision,
     QuestionContent,
     decode_string,
     edit_fields,
@@ -60,15 +61,6 @@ from restante.storage.clock import database_now
 
 _LEASE = timedelta(minutes=5)
 """The lease of an answer's claim. It never outlives the transaction."""
-
-
-class Decision(StrEnum):
-    """The `decision` of an answer."""
-
-    ACCEPT = "accept"
-    EDIT = "edit"
-    RESPOND = "respond"
-    DECLINE = "decline"
 
 
 class QuestionState(StrEnum):
@@ -289,28 +281,29 @@ def _lock(session: Session, event: LocatedEvent[StoredRow]) -> LockedEvent | Non
 
 def _build_value(session: Session, content: QuestionContent, reply: Reply) -> bytes:
     """Return the JSON text of the result's `value`, or raise ValidationFailed."""
+    if reply.decision is Decision.RESPOND and reply.choice is not None:
+        if not 0 <= reply.choice < len(content.choices):
+            raise ValidationFailed.at("/choice", "Select one of the question's choices")
+        return encode_string(content.choices[reply.choice])
+    if reply.decision not in content.offered:
+        raise ValidationFailed.at(
+            "/decision",
+            f"This question does not offer {reply.decision.title()}. Select another answer",
+        )
     match reply.decision:
         case Decision.DECLINE:
             return b"null"
-        case Decision.ACCEPT if content.can_accept:
+        case Decision.ACCEPT:
             return content.proposal or b"null"
-        case Decision.RESPOND if reply.choice is not None:
-            if not 0 <= reply.choice < len(content.choices):
-                raise ValidationFailed.at("/choice", "Select one of the question's choices")
-            return encode_string(content.choices[reply.choice])
         case Decision.RESPOND:
             if not reply.text.strip():
                 raise ValidationFailed.at("/response", "Enter a response")
             return _check_size(session, encode_string(reply.text), "/response")
-        case Decision.EDIT if reply.fields:
-            return _check_size(session, edit_fields(content.plain_fields, reply.fields), "/fields")
-        case Decision.EDIT if content.proposed_text is not None:
-            return _check_size(session, encode_string(reply.text), "/proposal")
-        case Decision.EDIT if content.proposal is not None:
-            return _check_size(session, _check_json(reply.text), "/proposal")
-    raise ValidationFailed.at(
-        "/decision", f"The question has no proposal to {reply.decision}. Respond or decline instead"
-    )
+    if reply.fields:
+        return _check_size(session, edit_fields(content.plain_fields, reply.fields), "/fields")
+    is_text = content.proposed_text is not None
+    value = encode_string(reply.text) if is_text else _check_json(reply.text)
+    return _check_size(session, value, "/proposal")
 
 
 def _check_json(text: str) -> bytes:

@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from itertools import islice
 from typing import Any
 
@@ -23,6 +24,15 @@ _LINE_BREAK = re.compile(r"\r\n?")
 _LOST_IN_FORMS = re.compile(r"[\0\ud800-\udfff]")
 
 
+class Decision(StrEnum):
+    """The `decision` of an answer."""
+
+    ACCEPT = "accept"
+    EDIT = "edit"
+    RESPOND = "respond"
+    DECLINE = "decline"
+
+
 @dataclass(frozen=True, slots=True)
 class QuestionContent:
     """The parts of a question that a person sees.
@@ -32,6 +42,7 @@ class QuestionContent:
         proposal: The JSON text of the proposal, or None if there is none.
         other_fields: A JSON object with the payload's remaining fields, or None if there are none.
         call: The tool call whose arguments are the proposal, if the question is about one.
+        decisions: The decisions that the asker allows, or None if its list cannot be read.
     """
 
     text: str | None
@@ -39,6 +50,7 @@ class QuestionContent:
     choices: tuple[str, ...] = ()
     other_fields: bytes | None = None
     call: ToolCall | None = None
+    decisions: frozenset[Decision] | None = frozenset(Decision)
 
     @property
     def proposed_text(self) -> str | None:
@@ -62,9 +74,15 @@ class QuestionContent:
         return fields if len(names) == len(fields) <= MAX_PLAIN_FIELDS else []
 
     @property
-    def can_accept(self) -> bool:
-        """Whether accepting has a meaning. It has none if the question only offers choices."""
-        return self.proposal is not None or not self.choices
+    def offered(self) -> set[Decision]:
+        """The decisions that a person can make, besides selecting one of the choices.
+
+        An unreadable list may be a mistyped attempt to withhold Accept, so it approves nothing.
+        """
+        offered = {Decision.RESPOND} if self.decisions is None else set(self.decisions)
+        if self.proposal is None:
+            offered -= {Decision.EDIT, Decision.ACCEPT} if self.choices else {Decision.EDIT}
+        return offered | {Decision.DECLINE}
 
     @property
     def summary(self) -> str:
@@ -83,20 +101,21 @@ def decode_string(value: bytes | None) -> str | None:
 
 
 def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) -> QuestionContent:
-    """Parse `{"text", "proposal"?, "choices"?}`. Any other payload becomes the proposal as a whole.
+    """Parse `{"text", "proposal"?, "choices"?, "decisions"?}`, or make the payload the proposal.
 
-    That includes a payload with a repeated field name, whose meaning depends on the JSON parser,
-    and one with more than `MAX_CHOICES` choices or `MAX_FIELDS` fields. The event's `envelope`
-    decides whether the question can be a tool call.
+    A payload of another shape is the proposal as a whole. That includes a payload with a repeated
+    field name, whose meaning depends on the JSON parser, and one with more than `MAX_CHOICES`
+    choices or `MAX_FIELDS` fields. The event's `envelope` decides whether the question can be a tool
+    call.
     """
-    whole = QuestionContent(None, payload)
-    try:
-        listed = list(islice(iter_members(payload), MAX_FIELDS + 1))
-    except (ValueError, RecursionError):  # Python limits the digits of a number, and the depth.
-        return whole
-    members = {member.name: member for member in listed}
-    if len(members) < len(listed) or len(listed) > MAX_FIELDS:
-        return whole
+    if (members := _read_members(payload)) is None:
+        decisions = None if b'"decisions"' in payload else frozenset(Decision)
+        return QuestionContent(None, payload, decisions=decisions)
+    if (decisions := _parse_decisions(members.get("decisions"))) is not None:
+        members.pop("decisions", None)
+        if envelope and envelope.get("type") == "result.confirmation" and "proposal" in members:
+            decisions -= {Decision.RESPOND}  # The listener can only send a result or withhold it.
+    whole = QuestionContent(None, payload, decisions=decisions)
     text, proposal, choices = (members.pop(name, None) for name in ("text", "proposal", "choices"))
     if text is None or not isinstance(text.value, str):
         return whole
@@ -115,7 +134,26 @@ def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) ->
         tuple(options),
         b"{%b}" % b",".join(map(_serialize_member, members.values())) if members else None,
         call,
+        decisions,
     )
+
+
+def _read_members(payload: bytes) -> dict[str, JsonMember] | None:
+    try:
+        listed = list(islice(iter_members(payload), MAX_FIELDS + 1))
+    except (ValueError, RecursionError):  # Python limits the digits of a number, and the depth.
+        return None
+    members = {member.name: member for member in listed}
+    return members if len(members) == len(listed) <= MAX_FIELDS else None
+
+
+def _parse_decisions(field: JsonMember | None) -> frozenset[Decision] | None:
+    if field is None or field.value is None:
+        return frozenset(Decision)
+    known = list(Decision)
+    if isinstance(field.value, list) and all(name in known for name in field.value):
+        return frozenset(map(Decision, field.value))
+    return None
 
 
 def _parse_call(

@@ -22,6 +22,7 @@ from restante.ids import Prefix, decode_id
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
+from restante.questions.payload import Decision
 from restante.reporting.events.event_detail import find_pull_request_url
 from restante.storage.pagination import Page
 
@@ -98,14 +99,14 @@ def _parse_reply() -> answering.Reply:
         raise ValidationFailed.at("/decision", "Select exactly one answer")
     if (choice := form.get("choice")) is not None:
         is_index = choice.isascii() and choice.isdigit() and len(choice) < 10
-        return answering.Reply(answering.Decision.RESPOND, choice=int(choice) if is_index else -1)
-    if form["decision"] not in list(answering.Decision):
+        return answering.Reply(Decision.RESPOND, choice=int(choice) if is_index else -1)
+    if form["decision"] not in list(Decision):
         raise ValidationFailed.at("/decision", "Select Accept, Edit, Respond or Decline")
-    decision = answering.Decision(form["decision"])
-    if decision is answering.Decision.EDIT and (fields := _read_fields()):
+    decision = Decision(form["decision"])
+    if decision is Decision.EDIT and (fields := _read_fields()):
         return answering.Reply(decision, fields=fields)
-    field = "proposal" if decision is answering.Decision.EDIT else "response"
-    if decision is answering.Decision.EDIT and field not in form:
+    field = "proposal" if decision is Decision.EDIT else "response"
+    if decision is Decision.EDIT and field not in form:
         raise ValidationFailed.at("/proposal", "Enter the edited proposal")
     return answering.Reply(decision, form.get(field, "").replace("\r\n", "\n"))
 

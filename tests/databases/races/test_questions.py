@@ -15,7 +15,8 @@ from restante.lifecycle import State
 from restante.members.accounts import create_member
 from restante.models.members import Member, Role
 from restante.questions.answerers import set_answerers
-from restante.questions.answering import Decision, QuestionClosed, Reply, answer_question
+from restante.questions.answering import QuestionClosed, Reply, answer_question
+from restante.questions.payload import Decision
 from restante.storage.clock import database_now
 from tests.databases.races.players import Player, at_once
 from tests.databases.races.verbs import Work

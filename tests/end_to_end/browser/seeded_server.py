@@ -24,7 +24,8 @@ from restante.models.members import LoginMethod, Member, Role
 from restante.models.schedules import Schedule
 from restante.models.sources import Scheme
 from restante.questions.answerers import set_answerers
-from restante.questions.answering import Decision, Reply, answer_question
+from restante.questions.answering import Reply, answer_question
+from restante.questions.payload import Decision
 from restante.schedules.occurrences import list_due, record_failure
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.callbacks import add_attempts

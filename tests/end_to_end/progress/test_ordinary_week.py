@@ -19,7 +19,8 @@ from restante.member_notifications.items import list_alert_items
 from restante.models.inbox import InboxEvent
 from restante.models.members import Role
 from restante.permissions.scopes import TenantScope
-from restante.questions.answering import Decision, Reply, answer_question
+from restante.questions.answering import Reply, answer_question
+from restante.questions.payload import Decision
 from restante.storage.clock import database_now
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import make_maintenance_jobs
