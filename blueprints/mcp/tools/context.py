@@ -26,6 +26,8 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 
+ONLY_OWN_LEASES = "Work only on events that you claimed yourself, and leave those of another chat."
+"""Chats that share a login or a proxy are one consumer, so no hint can say whose a lease is."""
 T = TypeVar("T")
 _ResumedLease = Annotated[str, Field(pattern=r"^evt_[0-9a-f]{32}(:[1-9][0-9]{0,17}){2}$")]
 
@@ -115,7 +117,7 @@ class ToolContext:
         )
 
     def count_held(self) -> int:
-        """Return how many leases the caller holds. It is only a hint, and is 0 after an error."""
+        """Return how many leases the consumer holds. It is only a hint, and is 0 after an error."""
         try:
             return self.run(partial(count_live_claims, consumer=self.consumer))
         except RestanteError:  # The call may already have changed something.
@@ -125,7 +127,8 @@ class ToolContext:
         """Return a sentence about the leases that a result does not show, or an empty string."""
         if (count := self.count_held() - besides) <= 0:
             return ""
-        return f"You still hold {format_count(count, 'earlier lease' if besides else 'lease')} (see held)."
+        leases = format_count(count, "earlier lease" if besides else "lease")
+        return f"This connection holds {leases} (see held). {ONLY_OWN_LEASES}"
 
     def require_inbox(self) -> None:
         """Raise ToolFailure if the caller is a service."""

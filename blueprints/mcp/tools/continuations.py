@@ -32,7 +32,9 @@ _SOURCES = CONTENT_TOOLS | {"receipt": Tool(outcomes.read_receipt, Effect.READS)
 
 _HELD = re.compile(r"held/(-?[0-9]{1,3})/([0-9]{1,19})")
 _CONTENT = re.compile(r"([a-z_]+)/([\w=:-]+)/([0-9]{1,10})/[0-9a-f]{8}", re.ASCII)
-_START_AGAIN_STEP = "Call the tool that returned the content again. For an event, call held."
+_START_AGAIN_STEP = (
+    "Call the tool that returned the content again. For an event that you claimed, call held."
+)
 
 
 def read_more(context: ToolContext, continuation: str) -> Result:

@@ -35,7 +35,8 @@ def agents(
     step = (
         "Call ask or publish with a name as to. An offline agent gets your message when it returns. "
         "If the presence is people, a person answers. Put the question in payload.text, and "
-        "optionally a value to approve in payload.proposal or a list of strings in payload.choices."
+        "optionally a value to approve in payload.proposal or a list of strings in payload.choices. "
+        "payload.decisions can limit the buttons to some of accept, edit and respond."
     )
     content = Untrusted.of(list(map(drop_empty, entries)), source=build_source("agents", query))
     return {

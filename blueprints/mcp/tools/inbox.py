@@ -15,13 +15,14 @@ from blueprints.api_common.call import ApiResponse
 from blueprints.api_common.long_polling import long_poll
 from blueprints.mcp.tools import leases
 from blueprints.mcp.tools.arguments import MAX_LEASES, JsonObject, Seconds
-from blueprints.mcp.tools.context import LeaseState, ToolContext
+from blueprints.mcp.tools.context import ONLY_OWN_LEASES, LeaseState, ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.results import Result
 from blueprints.model_text.events import Event, format_lease, parse_event
 from blueprints.model_text.fields import format_count
 from blueprints.model_text.notes import advise
 from restante.errors import InsufficientScope
+from restante.inbox.leasing.live_claims import count_live_claims
 from restante.permissions.scopes import ScopeAction
 
 REASONS = {
@@ -89,13 +90,13 @@ def _build_claim(context: ToolContext) -> dict[str, Any]:
 
 def _try_claim(context: ToolContext, limit: int) -> ApiResponse[Any]:
     if (max_held := context.options.max_held) is not None:
-        handles = [format_lease(event) for event in islice(_iter_held(context), max_held)]
-        if len(handles) == max_held:
+        count = context.run(partial(count_live_claims, consumer=context.consumer))
+        if count >= max_held:
             raise ToolFailure(
-                f"You already hold {format_count(max_held, 'lease')}, which is the limit.",
-                f"End one first: {', '.join(handles[:MAX_LEASES])}. To see their events, call held.",
+                f"This connection holds {format_count(max_held, 'lease')}, which is the limit.",
+                f"End one first (see held), or claim later. {ONLY_OWN_LEASES}",
             )
-        limit = min(limit, max_held - len(handles))
+        limit = min(limit, max_held - count)
     # This does not wait here, but claims nothing if the client has left.
     body = _build_claim(context) | {"limit": limit, "wait_seconds": 1}
     return context.call("agents.claim_events", body=body)
@@ -113,8 +114,8 @@ def _explain_no_events(context: ToolContext, response: ApiResponse[Any]) -> str:
         return REASONS[reason]
     if response.is_held_back:
         return (
-            "An event that has lost a lease before must run apart from one that you hold. End "
-            "your leases, and then claim again."
+            "An event that has lost a lease before must run apart from one that this connection "
+            "holds. End the leases that you claimed yourself, and then claim again."
         )
     if response.content["claimable"]:
         return "Other workers are claiming the waiting events. Call claim again."
@@ -129,7 +130,7 @@ def _explain_no_events(context: ToolContext, response: ApiResponse[Any]) -> str:
 
 
 def held(context: ToolContext) -> Result:
-    """List the leases that you hold, with their events."""
+    """List this connection's leases and their events. Another chat may have claimed some."""
     return list_held(context, after=None)
 
 
@@ -139,7 +140,8 @@ def list_held(context: ToolContext, *, after: tuple[int, int] | None) -> Result:
     if not (events := list(islice(listed, MAX_LEASES + 1))):
         return {"next": f"You hold no {'more ' if after else ''}leases. For an event, call claim."}
     context.leases |= dict.fromkeys(map(format_lease, events), LeaseState.HELD)
-    return _describe_leases(context, events[:MAX_LEASES], has_more=len(events) > MAX_LEASES)
+    result = _describe_leases(context, events[:MAX_LEASES], has_more=len(events) > MAX_LEASES)
+    return result | {"next": f"{ONLY_OWN_LEASES} For your own: {result['next']}"}
 
 
 def _iter_held(context: ToolContext) -> Iterator[Event]:

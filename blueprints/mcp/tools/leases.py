@@ -16,7 +16,7 @@ from typing import NamedTuple
 import orjson
 from sqlalchemy.orm import Session
 
-from blueprints.mcp.tools.context import LeaseState, ToolContext
+from blueprints.mcp.tools.context import ONLY_OWN_LEASES, LeaseState, ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.results import LeaseList
 from blueprints.mcp.tools.waiting_tasks import explain_task, load_task
@@ -29,7 +29,9 @@ from restante.inbox.leasing.restore import restore_lease
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 
-_FIND_LEASE_STEP = "Nothing was changed. Call held to see your leases, or claim to get an event."
+_FIND_LEASE_STEP = (
+    f"Nothing was changed. Call claim for an event, or held for a lease. {ONLY_OWN_LEASES}"
+)
 _HANDLE = re.compile(r"(evt_[0-9a-f]{32}):([1-9][0-9]{0,17})")
 
 

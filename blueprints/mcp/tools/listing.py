@@ -109,7 +109,7 @@ def _describe(event: UnfinishedEvent, now: datetime, consumer: str) -> str:
 def _describe_wait(event: UnfinishedEvent, now: datetime, consumer: str) -> str:
     state = effective_state(event, now)
     if state is State.CLAIMED:
-        return "you (see held)" if event.consumer == consumer else "another worker"
+        return "this connection" if event.consumer == consumer else "another worker"
     if state is State.WAITING:
         return "an earlier event of its ordering key"
     if state is State.DELAYED and awaits_answer(event):

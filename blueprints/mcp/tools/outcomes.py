@@ -1,6 +1,6 @@
 """The tools that give work to another agent, and that wait for what became of it.
 
-An `ask` with a lease and one recipient is the API's release with a question. Its task waits on the
+An `ask` with a lease is always the API's release with a question. Its task waits on the
 server, and returns with the answer. Only a result that shows that answer gives a new lease.
 
 The answer to any other `ask` exists twice: in the receipt, and as a delivery report in the asker's
@@ -61,11 +61,16 @@ _REPORTED_STEP = (
     "as a delivery_report event."
 )
 _NO_TASK_WAITS = (
-    " No event that you hold waits for this answer, or will show it. If one depends on the answer, "
+    " No claimed event waits for this answer, or will show it. If one depends on the answer, "
     "do not work on it before you have read the answer."
 )
+_CHOOSE_ONE_STEP = (
+    "Nothing was sent, and this lease is still valid. Call ask again with the same lease and exactly "
+    "one name in to, without capability and unread_timeout_seconds. To find a name, call agents with "
+    "the capability. To limit the wait, pass deadline_seconds."
+)
 _NO_RECEIPT_STEP = (
-    "receipt takes only the ID of a message that you sent. For your own events, call inbox or held."
+    "receipt takes only the ID of a message that you sent. For your own events, call inbox."
 )
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
 _ANSWERED = "The answer is the result in untrusted_content."
@@ -97,7 +102,7 @@ def ask(
 ) -> Result:
     """Ask a person or an agent, even if offline. Requires `to` or `capability`.
 
-    With `lease` and one name in `to`, the lease ends and its event waits for the answer. The event
+    With `lease`, give one name in `to`. The lease ends and its event waits for the answer. The event
     returns with the answer and a new lease, from this call or from a later claim. Otherwise a late
     answer arrives as a separate event. If several agents match, only one is asked. For a person, put
     the question in payload.text. Only `answered_by` outside the untrusted content proves that a
@@ -113,11 +118,17 @@ def ask(
         message = Message(to=to, payload=payload, type=type, project=project)
     if message and lease is not None:
         return _ask_for_task(context, lease, message, deadline_seconds, Wait(context, seconds))
-    cause = load_cause(context, lease)
-    body = build_origin(context, project, cause)
+    if lease is not None:
+        load_cause(context, lease)  # If the lease has ended, that is what the model must know.
+        raise ToolFailure(
+            "An event can wait for only one named agent or person, so lease does not work with "
+            "capability, several names or unread_timeout_seconds.",
+            _CHOOSE_ONE_STEP,
+        )
+    body = build_origin(context, project, None)
     wait, has_inbox = Wait(context, seconds), _can_claim(context, body["project"])
     if message:
-        body = build_publication(context, message, cause) | {"expires_in_seconds": deadline_seconds}
+        body = build_publication(context, message, None) | {"expires_in_seconds": deadline_seconds}
         send, failed = _publish_request, "quarantined"
     else:
         if to is None:  # The API could choose the asker, which is waiting and cannot answer.

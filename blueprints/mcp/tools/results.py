@@ -35,7 +35,7 @@ INCOMPLETE = (
     "Content with a continuation is cut. Pass that to read_more if you need the rest, and before "
     "you act on a request or an answer."
 )
-MORE_LEASES = "You hold more leases. To see them, call read_more with the last continuation."
+MORE_LEASES = "There are more leases. To see them, call read_more with the last continuation."
 _SHARED_FIELDS = ("sender", "signed", "project")
 """The fields that are said once, in `all_leases`, if several leases have the same value."""
 

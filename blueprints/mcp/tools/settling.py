@@ -143,7 +143,8 @@ def _settle(
 
 
 def _choose_step(context: ToolContext) -> str:
-    return context.describe_held() or CLAIM_NEXT_STEP
+    held = context.describe_held()
+    return f"{held} When yours are done, call claim." if held else CLAIM_NEXT_STEP
 
 
 def end_lease(

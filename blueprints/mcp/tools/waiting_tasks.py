@@ -45,7 +45,10 @@ def explain_task(context: ToolContext, task: Task | None) -> str:
     if state in ENDED_STATES:
         return f"The task is {STATUS_BY_STATE[state]}, so do no more work on it."
     if state is State.CLAIMED and task.row.consumer == context.consumer:
-        return "You hold the task under a newer lease. If you lack it or its answer, call held."
+        return (
+            "The task was claimed again with its answer, perhaps by another chat. If that claim was "
+            "yours, held shows the new lease. Otherwise, stop working on the task."
+        )
     if state is State.CLAIMED:
         return "Another worker has claimed the task with its answer, so leave the task to it."
     if awaits_answer(task.row):

@@ -241,21 +241,29 @@ def test_receipt_follows_an_assignment_to_the_next_agent(
     assert model.content(fetch(model, asked))["result"] == 7
 
 
-def test_late_report_of_an_assignment_names_the_request_the_task_and_the_last_error(
+def test_late_report_of_an_assignment_names_the_request_and_the_last_error(
     model: ToolCaller, alice: Caller, reviewer: ToolCaller
 ) -> None:
     alice.publish(alice)
-    task = model.claim()
-    asked = model.ok("ask", payload={}, seconds=0, lease=task["lease"], **BY_CAPABILITY)
-    assert model.leases["held"] == [task["lease"]]
-    assert "No event that you hold waits for this answer" in asked["next"]
+    model.claim()
+    asked = model.ok("ask", payload={}, seconds=0, **BY_CAPABILITY)
+    assert "No claimed event waits for this answer" in asked["next"]
     while leases := reviewer.claim_all():
         reviewer.ok("release", lease=leases[0]["lease"], error="THEIRS is down", delay_seconds=0)
     report = model.claim()
     assert report["request_event_id"] == asked["event_id"]
-    assert report["task_event_id"] == get_event_id(task)
     for content in (model.content(report)["request"], model.content(fetch(model, asked))):
         assert content["last_error"]["message"] == "THEIRS is down"
+
+
+def test_report_names_the_task_that_caused_its_request(
+    model: ToolCaller, alice: Caller, reviewer: ToolCaller
+) -> None:
+    alice.publish(alice)
+    task_id = get_event_id(model.claim())
+    alice.publish(reviewer.caller, report=["completed"], causation_id=task_id)
+    answer(reviewer)
+    assert model.claim()["task_event_id"] == task_id
 
 
 def test_report_shows_no_free_text_as_its_task(model: ToolCaller, reviewer: ToolCaller) -> None:

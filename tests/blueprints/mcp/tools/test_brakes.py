@@ -10,7 +10,7 @@ from tests.blueprints.support.mcp_model import ToolCaller
 from tests.support.world import Caller
 
 
-@pytest.mark.parametrize("tool", ["publish", "ack", "ask", "assign", "room_post"])
+@pytest.mark.parametrize("tool", ["publish", "ack", "ask", "room_post"])
 def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
     model: ToolCaller, alice: Caller, bob: Caller, admin: Caller, tool: str
 ) -> None:
@@ -23,10 +23,9 @@ def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
             "publish": {**message, "lease": lease},
             "ack": {"publish": [message], "lease": lease},
             "ask": {"payload": {}, "to": to, "seconds": 0, "lease": lease},
-            "assign": {**message, "unread_timeout_seconds": 600, "seconds": 0, "lease": lease},
             "room_post": {"room_id": room["room_id"], "payload": "x", "lease": lease},
         }
-        return sender.ok("ask" if tool == "assign" else tool, **arguments[tool])
+        return sender.ok(tool, **arguments[tool])
 
     cause_id = bob.publish(alice)[0]["event_id"]
     assert "loop" not in send(model, model.claim()["lease"], "bob")["next"]

@@ -91,7 +91,7 @@ def test_inbox_says_what_each_event_waits_for(
     lines = list_lines(model)
     assert [(line[1], line[4]) for line in lines] == [
         ("claim, priority 9", '"urgent"'),
-        ("you (see held)", '"mine"'),
+        ("this connection", '"mine"'),
         ("another worker", '"theirs"'),
         ("a retry in 2 hours", '"retried"'),
         (f"the answer to {question_id}", '"asking"'),
@@ -102,7 +102,7 @@ def test_inbox_says_what_each_event_waits_for(
     assert lines[1][:1] + lines[1][2:4] == ["2 minutes", '"ci"', '"note"']
     counts = {"total": 8, "claimable": 3, "scheduled": 1, "quarantined": 1}
     assert model.ok("inbox").items() >= counts.items()
-    assert "You still hold 1 lease" in model.text
+    assert "This connection holds 1 lease" in model.text
 
 
 @pytest.mark.parametrize("padding", ["", "<" * 150], ids=["short", "long"])
@@ -199,7 +199,7 @@ def test_ack_of_several_leases_reports_each(model: ToolCaller, alice: Caller, ci
         assert acked["completed"] == [first, last]
         assert [item["lease"] for item in acked["failed"]] == [lost, "\\u003c\\n-----"]
         assert "The lease has ended (released)" in acked["failed"][0]["error"]
-        assert acked["next"] == "You still hold 1 lease (see held)."
+        assert acked["next"].startswith("This connection holds 1 lease (see held).")
     assert "released" in model.fails("ack", leases=[lost])
     assert "needs one lease" in model.fails("ack", leases=[kept], result=False)
     assert "at most 10" in model.fails("ack", leases=[kept] * 11)
@@ -213,8 +213,8 @@ def test_claim_mentions_the_leases_of_a_lost_context(
     assert get_event_id(model.claim()) == first
     assert "held" not in model.text
     assert get_event_id(model.claim()) == second
-    assert "You still hold 1 earlier lease (see held)" in model.text
-    assert "You still hold 2 leases" in model.ok("claim")["next"]
+    assert "This connection holds 1 earlier lease (see held)" in model.text
+    assert "This connection holds 2 leases" in model.ok("claim")["next"]
 
 
 def test_claim_that_is_held_back_says_so(
@@ -225,7 +225,7 @@ def test_claim_that_is_held_back_says_so(
     alice.claim()
     asks.run_timers(world, 3_600)
     model.claim()
-    assert "End your leases, and then claim again" in model.ok("claim")["next"]
+    assert "claimed yourself, and then claim again" in model.ok("claim")["next"]
 
 
 def test_error_names_no_remedy_of_the_http_api(model: ToolCaller) -> None:

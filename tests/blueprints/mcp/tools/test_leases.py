@@ -92,9 +92,9 @@ def test_max_held_limits_a_claim(alice: Caller) -> None:
     model = ToolCaller(alice, "max_held=2")
     for _ in range(3):
         alice.publish(alice)
-    lease = model.claim()["lease"]
+    model.claim()
     assert len(model.ok("claim", limit=10)["leases"]) == 1
-    assert lease in model.fails("claim")
+    assert "2 leases, which is the limit" in model.fails("claim")
 
 
 def test_cancellation_is_reported_by_renew_and_held(model: ToolCaller, alice: Caller) -> None:

@@ -92,7 +92,7 @@ def test_quick_answer_comes_with_a_new_lease(
     assert (task["status"], model.leases["held"]) == ("completed", [task["lease"]])
     assert task["lease"] != lease
     check_declined(model, task)
-    assert "newer lease" in model.fails("ack", lease=lease)
+    assert "If that claim was yours" in model.fails("ack", lease=lease)
     model.ok("ack", lease=task["lease"], result="Declined.")
     assert read_task(alice, lease)["attempts"] == 1
 
@@ -143,7 +143,7 @@ def test_repeated_ask_returns_the_task_once(model: ToolCaller, person: Person, l
     check_declined(model, model.ok("ask", **call))
     again = model.ok("ask", **call)
     assert (again["decision"], "lease" in again) == ("decline", False)
-    assert "call held" in again["next"]
+    assert "held shows the new lease" in again["next"]
     check_declined(model, model.ok("held")["leases"][0])
 
 
@@ -159,6 +159,58 @@ def test_receipt_gives_no_lease_after_another_claim(
         other.ok(tool, **({"lease": taken} if tool == "release" else {}))
     other.ok("ack", lease=other.ok("held")["leases"][0]["lease"])
     assert "The task is completed" in model.ok("receipt", event_id=question_id)["next"]
+
+
+@pytest.mark.parametrize("query", ["", "consumer=proxy&max_held=1"])
+def test_no_hint_gives_a_chat_the_task_that_another_chat_has_claimed(
+    alice: Caller, ci: Caller, person: Person, query: str
+) -> None:
+    first, second = ToolCaller(alice, query), ToolCaller(alice, query)
+    ci.publish(alice, payload=TASK)
+    lease = first.claim()["lease"]
+    person.answer(question_id := ask(first, lease), "accept")
+    taken = second.claim()["lease"]
+    calls: list[tuple[str, dict[str, Any]]] = [
+        ("receipt", {"event_id": question_id}),
+        ("ask", {"lease": lease, "to": "approvals", "payload": QUESTION, "seconds": 0}),
+        ("ack", {"lease": lease}),
+        ("renew", {"lease": lease}),
+        ("renew", {"lease": get_event_id({"lease": lease})}),
+        ("inbox", {}),
+        ("claim", {}),
+        ("held", {}),
+    ]
+    for tool, arguments in calls:
+        step = first.call(tool, **arguments)["next"]
+        assert not re.search(r"(?i)you (still |already )?hold|your leases|you \(see", first.text), (
+            tool
+        )
+        assert "held" not in step or "another chat" in step, tool
+        assert (taken in first.text) == (tool == "held")
+    assert "another chat" in step
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        {"capability": "review"},
+        {"to": "bob", "capability": "review"},
+        {"to": ["bob", "approvals"]},
+        {"to": "bob", "unread_timeout_seconds": 600},
+    ],
+    ids=str,
+)
+def test_ask_that_cannot_make_the_task_wait_sends_nothing(
+    world: World, model: ToolCaller, bob: Caller, person: Person, lease: str, target: Any
+) -> None:
+    admin = world.service("acme", "editor", ["tenant:agents:write"])
+    assert change(admin, bob, capabilities=["review"]).status_code == 200
+    text = model.fails("ask", lease=lease, payload=QUESTION, seconds=0, **target)
+    assert "Nothing was sent" in text
+    assert "exactly one name in to" in text
+    assert (bob.claim(), person.count_questions(), model.leases["held"]) == ([], 0, [lease])
+    ask(model, lease, to="bob")
+    assert model.leases["ended"] == [lease]
 
 
 @pytest.mark.parametrize("how", ["release", "failure", "lapse"])

@@ -647,7 +647,7 @@ async def test_task_whose_answer_was_lost_on_the_way_is_held_with_it(
     person.answer(question_id, "decline")
     network.lose_response_to = b'"receipt"'
     assert "may have taken effect" in (await harness.call("receipt", event_id=question_id))["next"]
-    assert "call held" in (await harness.call("receipt", event_id=question_id))["next"]
+    assert "held shows" in (await harness.call("receipt", event_id=question_id))["next"]
     assert (await harness.call("held"))["leases"][0]["decision"] == "decline"
     await until(lambda: count_with(network.answered, b'"renew"'), "the found lease is renewed")
 
