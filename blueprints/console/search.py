@@ -202,7 +202,7 @@ def _iter_groups(
 def _load_event_results(session: Session, event_ids: list[str]) -> list[Result]:
     labels = load_labels(session, current_user.admin, event_ids)
     return [
-        Result(_build_url(Location(Prefix.EVENT, event_id)), label.name)
+        Result(_build_url(Location(Prefix.EVENT, event_id)), label.name, event_id=event_id)
         for event_id, label in labels.items()
     ]
 

@@ -17,6 +17,7 @@ from restante.inbox.reading.presence import get_presence
 from restante.lifecycle import Status
 from restante.models.coordination import AssignmentState
 from restante.permissions.roles import Permission
+from restante.reporting.events.event_labels import load_labels
 from restante.reporting.inboxes.overviews import read_inbox
 
 blueprint = Blueprint("assignments", __name__)
@@ -79,7 +80,9 @@ def _render_assignment(
     considered = [c["agent_id"] for decision in details.decisions for c in decision["candidates"]]
     agent_id = assignment.agent_public_id
     parties = [agent_id, assignment.created_by, *considered, *(e.agent_id for e in details.events)]
-    unread = bool(details.events) and details.events[-1].status is Status.PENDING
+    labels = load_labels(session, admin, [event.event_id for event in details.events])
+    last = details.events[-1] if details.events else None
+    unread = last and last.status is Status.PENDING and not labels[last.event_id].awaits_answer
     waits_forever = unread and assignment.unread_ms is None
     raw_id = decode_id(Prefix.AGENT, agent_id or "")
     return render_form(
@@ -88,6 +91,8 @@ def _render_assignment(
         assignment=assignment,
         decisions=details.decisions,
         events=details.events,
+        labels=labels,
+        unread=unread,
         names=load_names(session, parties),
         outage=read_inbox(session, admin, agent_id).outage if agent_id else None,
         stuck=waits_forever and raw_id and get_presence(session, raw_id)["mode"] == "away",

@@ -102,7 +102,11 @@ def _parse_start(text: str) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Bar:
-    """A period. `kind` is `waiting` or `processing`, and the numbers are percent of the full width."""
+    """A period. The numbers are percent of the full width.
+
+    `kind` is `waiting` before the first claim, and `processing` for the latest run. Only that run's
+    start is stored, so other runs and the waits after them are one bar of the kind `earlier`.
+    """
 
     kind: str
     x: float
@@ -115,6 +119,11 @@ class Waterfall:
 
     rows: list[list[Bar]]
     span: timedelta
+
+    @property
+    def has_earlier(self) -> bool:
+        """Whether the legend needs the kind `earlier`."""
+        return any(bar.kind == "earlier" for bars in self.rows for bar in bars)
 
 
 def build_waterfall(messages: Sequence[Message], now: datetime) -> Waterfall:
@@ -130,8 +139,15 @@ def build_waterfall(messages: Sequence[Message], now: datetime) -> Waterfall:
 
     rows = []
     for message in messages:
-        bars = [place("waiting", message.available_at, message.measure_wait(now))]
-        if message.started_at and (processing := message.measure_processing(now)) is not None:
-            bars.append(place("processing", message.started_at, processing))
+        bars = []
+        if timing := message.timing:
+            bars.append(place("waiting", timing.arrived_at, timing.waited))
+            if timing.total:
+                first_claimed_at = timing.arrived_at + timing.waited
+                bars.append(
+                    place("earlier", first_claimed_at, timing.waited_until - first_claimed_at)
+                )
+            if timing.run_started_at and timing.ran is not None:
+                bars.append(place("processing", timing.run_started_at, timing.ran))
         rows.append(bars)
     return Waterfall(rows, span)

@@ -27,7 +27,7 @@ from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.reading.event_filter import LIST_FILTERS
 from restante.permissions.roles import Permission
 from restante.reporting.events.event_detail import inspect_event, read_content
-from restante.reporting.events.event_labels import list_failed_ids, load_labels
+from restante.reporting.events.event_labels import load_labels
 from restante.reporting.inboxes.inbox_events import ListedEvent
 from restante.reporting.search.event_counts import count_events
 from restante.reporting.search.event_search import list_tenant_events
@@ -168,9 +168,7 @@ def _render(
         poll_url=_build_list_url(),  # A poll must not read payloads again.
         page=page,
         search=page.progress,
-        labels=load_labels(
-            session, admin, [event.event_id for event in events], failed_ids=list_failed_ids(events)
-        ),
+        labels=load_labels(session, admin, [event.event_id for event in events]),
         filters=selection.fields,
         error=FormError(errors=selection.errors, status=status),
         names=names,

@@ -28,7 +28,7 @@ from restante.lifecycle import Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
-from restante.reporting.events.event_labels import list_failed_ids, load_labels
+from restante.reporting.events.event_labels import load_labels
 from restante.reporting.inboxes import inbox_events, overviews
 from restante.reporting.inboxes.diagnosis import diagnose_inboxes
 from restante.reporting.inboxes.inbox_notes import load_notes
@@ -137,7 +137,7 @@ def _load_events(session: Session, agent: Client, state: Status | None) -> dict[
         "rows": page.items,
         "page_token": page.next_token,
         "search": page.progress,
-        "labels": load_labels(session, admin, event_ids, failed_ids=list_failed_ids(page.items)),
+        "labels": load_labels(session, admin, event_ids),
         "projects": load_slugs(session),
         "retrying": retrying,
         "failures": load_failed_claims(session, agent, event_ids) if retrying else {},

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 import orjson
@@ -29,6 +29,7 @@ from restante.lifecycle import Status
 from restante.models.inbox import EventCorrelation
 from restante.permissions.roles import Permission
 from restante.reporting.events import event_detail
+from restante.reporting.events.event_timing import EventTiming, load_timings
 from restante.storage.clock import database_now
 
 COUNT_CAP = 500
@@ -43,7 +44,7 @@ class Message:
 
     Attributes:
         producer: The envelope's `producer`, with `kind`, `id` and `name`.
-        started_at: When the event was first claimed, or None.
+        timing: None unless the event has arrived in its inbox.
         ended_at: When it was completed, cancelled or quarantined, or when it expired. None if open.
         error: The last failure, as the API represents it.
         answered_by: The person who answered the event, if one did.
@@ -55,22 +56,12 @@ class Message:
     project: str
     attempts: int
     available_at: datetime
-    started_at: datetime | None
+    timing: EventTiming | None
     ended_at: datetime | None
     archived: bool
     error: Mapping[str, Any] | None
     answered_by: AnsweredBy | None
     content: event_detail.VisibleContent | None
-
-    def measure_wait(self, now: datetime) -> timedelta:
-        """Return the time from becoming available to the first claim, the end or `now`."""
-        return max(timedelta(), (self.started_at or self.ended_at or now) - self.available_at)
-
-    def measure_processing(self, now: datetime) -> timedelta | None:
-        """Return the time from the first claim to the end or `now`, including any retries."""
-        if self.started_at is None:
-            return None
-        return max(timedelta(), (self.ended_at or now) - self.started_at)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -252,6 +243,7 @@ def _load_messages(
         contents = event_detail.load_contents(session, loaded, rules)
     failed = failures.load_last_failures(session, event_ids)
     errors = {event_id: failure.error for event_id, failure in failed.items()}
+    timings = load_timings(session, [found.row for found in events], now)
     answers, messages = load_answers(session, event_ids), []
     for found in events:
         row, event = found.row, event_detail.summarize_event(found, now)
@@ -269,7 +261,7 @@ def _load_messages(
                 project=envelope["project"],
                 attempts=row.attempts,
                 available_at=row.available_at,
-                started_at=row.first_claimed_at,
+                timing=timings.get(found.event_id),
                 ended_at=ended_at,
                 archived=found.table == "archived_event",
                 error=error,

@@ -12,25 +12,36 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
-from restante.ids import Prefix, decode_id, parse_id
+from restante.ids import Prefix, decode_id
 from restante.inbox.events.failures import load_last_failures
 from restante.inbox.events.lookup import iter_envelopes
-from restante.inbox.events.rows import join_content, select_by_event_id
+from restante.inbox.events.rows import AWAITS_ANSWER, HAS_FAILED, join_content, select_by_event_id
 from restante.inbox.events.runs import ClaimReport, load_runs
 from restante.inbox.events.timeline import TimelineKind
 from restante.inbox.events.titles import name_event
-from restante.lifecycle import SUPERSEDED, Status
+from restante.lifecycle import PENDING_STATES, SUPERSEDED
 from restante.models.inbox import EventContent, EventHistory, InboxEvent
 
-# `listen --confirm` completes an event with this result if the person declines.
-_DECLINED = join_content(select_by_event_id(InboxEvent.event_id)).where(
-    EventContent.result == b'{"declined":true}'
+_FACTS = join_content(
+    select_by_event_id(
+        InboxEvent.event_id,
+        InboxEvent.state,
+        AWAITS_ANSWER.label("awaits_answer"),
+        HAS_FAILED.label("has_failed"),
+        # `listen --confirm` completes an event with this result if the person declines.
+        (EventContent.result == b'{"declined":true}').label("is_declined"),
+    )
 )
 
 
 @dataclass(slots=True)
 class EventLabel:
-    """An event's name, its title unless it is redacted, its run, and how it ended."""
+    """An event's name, its title unless it is redacted, its run, and how it ended.
+
+    Attributes:
+        has_failed: Its latest claim has failed. The counts of retries use the same condition.
+        error: The failure for which a pending event will be retried.
+    """
 
     name: str = "Deleted event"
     number_and_type: str = ""
@@ -38,25 +49,15 @@ class EventLabel:
     run: ClaimReport | None = None
     is_superseded: bool = False
     is_declined: bool = False
+    awaits_answer: bool = False
+    has_failed: bool = False
     error: Mapping[str, Any] | None = None
 
 
-def list_failed_ids(events: Iterable[Any]) -> list[str]:
-    """Return the public ids of those listed events that are pending after a failed attempt."""
-    return [each.event_id for each in events if each.status is Status.PENDING and each.attempts]
-
-
 def load_labels(
-    session: Session,
-    admin: AdminCaller,
-    event_ids: Iterable[str],
-    *,
-    failed_ids: Iterable[str] = (),
+    session: Session, admin: AdminCaller, event_ids: Iterable[str]
 ) -> dict[str, EventLabel]:
-    """Return a label for each public id. The caller has already found the events in the tenant.
-
-    The labels of `failed_ids`, which must be among `event_ids`, also get the last error.
-    """
+    """Return a label for each public id. The caller has already found the events in the tenant."""
     labels = {event_id: EventLabel() for event_id in event_ids}
     by_id = {raw: labels[text] for text in labels if (raw := decode_id(Prefix.EVENT, text))}
     if not (ids := sorted(by_id)):
@@ -70,13 +71,18 @@ def load_labels(
         label.number_and_type = name_event(None, envelope["type"], row.sequence_number)
     for run in load_runs(session, ids):
         by_id[run.event_id].run = run
-    for event_id in session.scalars(_DECLINED.where(InboxEvent.event_id.in_(ids))):
-        by_id[event_id].is_declined = True
+    retry_ids = []
+    for facts in session.execute(_FACTS.where(InboxEvent.event_id.in_(ids))):
+        label = by_id[facts.event_id]
+        label.awaits_answer, label.has_failed = bool(facts.awaits_answer), bool(facts.has_failed)
+        label.is_declined = bool(facts.is_declined)
+        if facts.has_failed and facts.state in PENDING_STATES:
+            retry_ids.append(facts.event_id)
     key = EventHistory.event_id
     superseded = select(key).filter_by(kind=TimelineKind.CANCELLED, reason=SUPERSEDED)
     for event_id in session.scalars(superseded.where(key.in_(ids))):
         by_id[event_id].is_superseded = True
-    if failed := [parse_id(Prefix.EVENT, public_id) for public_id in failed_ids]:
-        for event_id, failure in load_last_failures(session, failed).items():
+    if retry_ids:
+        for event_id, failure in load_last_failures(session, retry_ids).items():
             by_id[event_id].error = failure.error
     return labels

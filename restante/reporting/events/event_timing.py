@@ -24,6 +24,7 @@ class EventTiming:
         waited: The time from its arrival to the first claim, or to its end if it had no claim.
         is_waiting: The event still waits for its first claim.
         waited_until: The end of its latest wait, which can be the wait for a retry.
+        run_started_at: The start of the latest attempt, if `ran` is known.
         ran: The length of the latest attempt, or None if its start or its end is not stored.
         total: The time from its arrival to its end, if `waited` and `ran` are only a part of it.
     """
@@ -32,6 +33,7 @@ class EventTiming:
     waited: timedelta
     is_waiting: bool
     waited_until: datetime
+    run_started_at: datetime | None
     ran: timedelta | None
     total: timedelta | None
 
@@ -73,6 +75,7 @@ def _measure(row: StoredRow, failed_at: datetime | None, now: datetime) -> Event
         waited=first_wait_end - arrived_at,
         is_waiting=status is Status.PENDING and row.first_claimed_at is None,
         waited_until=waited_until,
+        run_started_at=None if ran is None else run_start,
         ran=ran,
         total=None if waited_until == first_wait_end else ended_at - arrived_at,
     )

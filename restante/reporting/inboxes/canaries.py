@@ -14,7 +14,7 @@ from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import lookup
 from restante.inbox.events.lookup import StoredRow
-from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
+from restante.lifecycle import STATUS_BY_STATE, State, Status, awaits_answer, effective_state
 from restante.models.bulk import BulkJob
 from restante.models.inbox import EventFailure
 from restante.models.types import not_null
@@ -35,6 +35,7 @@ class Canary:
     status: Status
     inbox: InboxOverview
     is_blocked: bool
+    awaits_answer: bool
     deadline: datetime | None
     error: str | None
 
@@ -53,6 +54,7 @@ def load_canary(session: Session, admin: AdminCaller, job: BulkJob) -> Canary | 
         status=STATUS_BY_STATE[state],
         inbox=read_inbox(session, admin, encode_id(Prefix.AGENT, event.recipient_id)),
         is_blocked=state is State.WAITING,
+        awaits_answer=state is State.DELAYED and awaits_answer(event.row),
         deadline=not_null(event.row.claimed_at) + CANARY_TIMEOUT
         if state is State.CLAIMED
         else None,

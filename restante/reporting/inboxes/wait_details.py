@@ -17,6 +17,7 @@ from restante.auth.credentials import select_usable_credentials
 from restante.inbox.events import failures, lookup
 from restante.inbox.events.lookup import StoredRow
 from restante.inbox.leasing.lost_leases import list_lost
+from restante.lifecycle import awaits_answer
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, OrderingKey
 from restante.models.types import not_null
@@ -35,6 +36,7 @@ class WaitDetails:
     Attributes:
         may_be_loop: The loop limit has scheduled the event, because a source itself never does.
         other: The question, or the head of the ordering key.
+        other_awaits_answer: That head has asked a question.
         asked: The inbox that has the question.
         answerers: The email addresses of the members who can answer it.
         error: The failure of the last claim, as the API shows it.
@@ -46,6 +48,7 @@ class WaitDetails:
     wait: Wait
     may_be_loop: bool = False
     other: EventSummary | None = None
+    other_awaits_answer: bool = False
     asked: Client | None = None
     answerers: Sequence[str] = ()
     error: Mapping[str, Any] | None = None
@@ -75,6 +78,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
         case Reason.ORDERING_KEY if head_id := _find_head(session, event):
             head = lookup.get_event(session, head_id, StoredRow)
             details.other = summarize_event(head, wait.facts.summary.now)
+            details.other_awaits_answer = awaits_answer(head.row)
         case Reason.ACCESS | Reason.AGENT:
             details.has_lost_lease = bool(list_lost(session, [event]))
             projects = load_projects(session, tenant_id).values()

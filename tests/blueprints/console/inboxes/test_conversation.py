@@ -44,7 +44,7 @@ def test_messages_show_parties_outcomes_and_timing(world: World) -> None:
     assert request.one("h3").text == "booking-agent →to quote-agent"
     assert "Lisbon" in request.json_texts()[0]
     assert "3310.5" in request.json_texts()[1]
-    assert "Processing" in request.text
+    assert "Ran" in request.text
     assert "In reply to #1 quote.requested" in question.text
     assert question.one("p", **{"class": "plain-text"}).text == "No. Keep it dry, though."
     assert failed.one("details", **{"class": "error-summary"}).one("summary").text == (
@@ -54,7 +54,7 @@ def test_messages_show_parties_outcomes_and_timing(world: World) -> None:
     assert "In progress for" in browser.page.text
     assert "does not keep the payloads" not in browser.page.text
     bars = browser.page.one("ol", **{"class": "waterfall"}).all("rect")
-    assert len(bars) == 7
+    assert [bar.attributes["class"] for bar in bars].count("processing") == 3
     for bar in bars:
         assert float(bar.attributes["x"][:-1]) + float(bar.attributes["width"][:-1]) <= 100.01
 
