@@ -107,6 +107,19 @@ def download(session: Session, event_id: str) -> Response:
     return attachment(payload, "application/json", f"{event_id}.json")
 
 
+@blueprint.post("/events/<event_id>/steps")
+@permission_required(Permission.EVENTS_READ)
+def download_steps(session: Session, event_id: str) -> Response:
+    """Return the results of steps and the answers as a file, because the page shows only their start."""
+    content = event_detail.read_content(
+        session, current_user.admin, decode_id(Prefix.EVENT, event_id)
+    )
+    if not (content.step_results or content.answers):
+        raise NotFound
+    saved = b'{"steps":%b,"answers":%b}' % (content.step_results or b"{}", content.answers or b"{}")
+    return attachment(saved, "application/json", f"{event_id}-steps.json")
+
+
 @blueprint.post("/events/<event_id>/cancel")
 @permission_required(Permission.EVENTS_CANCEL, draft_label="Cancel event")
 def cancel(session: Session, event_id: str) -> Response:
@@ -185,6 +198,7 @@ def _render_event(
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
+    ids += [item.event.recipient_id for item in questions]
     ids.append(event.envelope["producer"]["id"])
     project = load_projects(session, admin.tenant_id).get(event.envelope["project"])
     same_cause = 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import groupby, pairwise
@@ -51,6 +51,13 @@ _CURRENT_STATES = {
     **dict.fromkeys((Status.PENDING, Status.SCHEDULED), "Waiting"),  # The page adds the reason.
 }
 _DECISIONS = {"accept": "Accepted", "edit": "Edited and accepted", "decline": "Declined"}
+_ENDINGS = {
+    Status.COMPLETED: ("completed", "Answered"),
+    Status.CANCELLED: ("cancelled", "Question cancelled"),
+    Status.EXPIRED: ("expired", "Question expired"),
+}
+MAX_UNFOLDED_STEPS = 30
+"""If an event has more steps, those that follow each other in one claim are folded into one entry."""
 QUARANTINE_REASONS = {
     "attempts_exhausted": "max attempts reached",
     "release_loop": "release limit reached",
@@ -67,8 +74,8 @@ class TimelineEntry:
         at: The time of the entry, or None for the current state.
         gap: The time since the previous entry.
         quoted: Untrusted text, such as a reason or an error message.
-        step_name: The untrusted name of a step that the handler has finished.
-        repeats: All the entries, if this one stands for several identical ones in a row.
+        name: The untrusted name that the handler gave to a step or a question.
+        repeats: All the entries, if this one stands for several steps or identical entries in a row.
 
     """
 
@@ -83,14 +90,16 @@ class TimelineEntry:
     reference: str | None = None
     link: str | None = None
     question_id: str | None = None
-    step_name: str | None = None
+    recipient_id: str | None = None
+    name: str | None = None
+    step_number: int = 0
     repeats: tuple[TimelineEntry, ...] = ()
 
     @property
     def generations(self) -> str:
         """The lease generation, or the range of generations of repeated entries."""
         first = self.generation
-        last = self.repeats[-1].generation if self.repeats else first
+        last = (self.repeats and self.repeats[-1].generation) or first
         return f"{first}\N{EN DASH}{last}" if last != first else str(first or "")
 
 
@@ -101,16 +110,44 @@ def build_timeline(
     now: datetime,
 ) -> list[TimelineEntry]:
     """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
-    described = {question.event.event_id for question in questions}
-    entries = [entry for entry in _build_entries(event) if entry.link not in described]
-    entries += _build_question_entries(questions)
+    entries, described = [], {question.event.event_id for question in questions}
+    for entry in _build_entries(event):
+        if entry.link not in described:
+            entries.append(entry)
+        if entry.link:  # A question that is given a name later has two entries.
+            described.add(entry.link)
+    entries += _build_question_entries(questions, event.question_names)
     entries += map(_build_change_entry, inbox_changes)
     entries.sort(key=lambda entry: entry.at or now)
     if state := _CURRENT_STATES.get(event.status):
         entries.append(TimelineEntry(icon="now", title=state, at=None))
     gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
     timed = [replace(entry, gap=gap) for entry, gap in zip(entries, gaps, strict=True)]
-    return [_collapse(list(group)) for _, group in groupby(timed, key=_grouping_key)]
+    collapsed = [_collapse(list(group)) for _, group in groupby(timed, key=_grouping_key)]
+    return _fold_steps(collapsed) if len(event.finished_steps) > MAX_UNFOLDED_STEPS else collapsed
+
+
+def _fold_steps(entries: Sequence[TimelineEntry]) -> list[TimelineEntry]:
+    """Fold each series of steps. The latest step stays visible, because it shows the progress."""
+    latest = max(entry.step_number for entry in entries)
+    series: list[list[TimelineEntry]] = []
+    for entry in entries:
+        continues_claim = 0 < entry.step_number < latest and entry.generation is None
+        if continues_claim and series and series[-1][-1].step_number:
+            series[-1].append(entry)
+        else:
+            series.append([entry])
+    return [
+        replace(
+            first,
+            title=f"Steps {first.step_number} to {others[-1].step_number} finished",
+            name=None,
+            repeats=(first, *others),
+        )
+        if others
+        else first
+        for first, *others in series
+    ]
 
 
 def _build_change_entry(change: AuditEntry) -> TimelineEntry:
@@ -182,7 +219,11 @@ def _build_step_entries(steps: Sequence[FinishedStep]) -> Iterator[TimelineEntry
     generation = None
     for number, step in enumerate(steps, start=1):
         entry = TimelineEntry(
-            icon="check", title=f"Step {number} finished", at=step.finished_at, step_name=step.name
+            icon="check",
+            title=f"Step {number} finished",
+            at=step.finished_at,
+            name=step.name,
+            step_number=number,
         )
         if step.generation != generation:
             generation = step.generation
@@ -220,19 +261,27 @@ def _build_history_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         )
 
 
-def _build_question_entries(questions: Sequence[AskedQuestion]) -> Iterator[TimelineEntry]:
-    for event, text, answer, reply in questions:
-        state = "waiting for an answer" if event.status is Status.PENDING else event.status
-        title = "Question asked" if answer else f"Question asked ({state})"
+def _build_question_entries(
+    questions: Sequence[AskedQuestion], names: Mapping[str, str]
+) -> Iterator[TimelineEntry]:
+    for event, text, ended_at, is_erased, answer, reply in questions:
+        is_open = event.status in (Status.SCHEDULED, Status.PENDING, Status.CLAIMED)
+        state = "erased" if is_erased else "waiting for an answer" if is_open else event.status
+        name = names.get(event.event_id)
         yield TimelineEntry(
             icon="questions",
-            title=title,
+            title="Question asked" if ended_at else f"Question asked ({state})",
             at=event.created_at,
+            name=name,
+            recipient_id=event.recipient_id,
             quoted=text,
             question_id=event.event_id,
         )
-        if answer:
-            title, at = _DECISIONS.get(answer.decision, "Answered"), answer.answered_at
+        if ended_at:
+            icon, title = _ENDINGS[event.status]
+            actor = event.recipient_id if event.status is Status.COMPLETED else None
+            if answer:
+                icon, title, actor = "account", _DECISIONS.get(answer.decision, title), answer.email
             yield TimelineEntry(
-                icon="account", title=title, at=at, actor=answer.email, quoted=reply
+                icon=icon, title=title, at=ended_at, name=name, actor=actor, quoted=reply
             )

@@ -1,7 +1,8 @@
-"""Find the questions that an agent asked people while it handled an event."""
+"""Find the questions that an agent asked while it handled an event, and how they ended."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -10,43 +11,77 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.ids import Prefix, decode_id
-from restante.inbox.events import lookup
+from restante.ids import Prefix, decode_id, parse_id
+from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import load_answers
+from restante.inbox.events.kept_payloads import load_kept_payloads
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload
+from restante.lifecycle import MAX_ASKS, Status
 from restante.models.accounts import Client
-from restante.models.inbox import ArchivedEvent, InboxEvent
+from restante.models.inbox import ArchivedEvent, EventHistory, EventStep, InboxEvent
 from restante.models.questions import Answer
 from restante.questions.payload import decode_string, parse_question
 from restante.reporting.events.conversations import ConversationIds
 from restante.reporting.events.event_detail import EventDetail, EventSummary, summarize_event
 from restante.storage.clock import database_now, format_timestamp
 
-MAX_QUESTIONS = 20
+_MAX_PUBLISHED = 20
 _SCAN_LIMIT = 200
+_REPLY_LENGTH = 1_000
 
 
 class AskedQuestion(NamedTuple):
-    """A question and its answer, without redaction. `reply` is the answer's value if that is text."""
+    """A question and its ending, without redaction.
+
+    Attributes:
+        ended_at: When it was completed or cancelled, or when it expired.
+        answer: Set if a person answered.
+        reply: The start of an agent's result, or of what the person wrote or chose.
+    """
 
     event: EventSummary
     text: str | None
+    ended_at: datetime | None
+    is_erased: bool
     answer: Answer | None
     reply: str | None
 
 
 def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> list[AskedQuestion]:
-    """Return the latest questions about an event. The caller redacts them or audits the read.
+    """Return the latest questions about an event. The caller redacts them or audits the read."""
+    if event.first_claimed_at is None:
+        return []
+    asker_id, now = parse_id(Prefix.EVENT, event.event_id), database_now(session)
+    awaited = sorted(timeline.list_questions(session, [asker_id]))[-MAX_ASKS:]
+    published = _list_published(session, admin, event, event.first_claimed_at, now)
+    if not (ids := sorted({*awaited, *published})):
+        return []
+    questions, answers = (
+        lookup.load_events(session, ids, RowWithPayload),
+        load_answers(session, ids),
+    )
+    erasures = select(EventHistory.event_id).filter_by(kind=timeline.TimelineKind.ERASED)
+    erased = set(session.scalars(erasures.where(EventHistory.event_id.in_(ids))))
+    dropped = [id_ for id_, q in questions.items() if q.row.payload is None and id_ not in answers]
+    copies = _load_copies(session, asker_id, dropped) if dropped else {}
+    return [
+        _build_question(found, copies.get(id_), answers.get(id_), now, is_erased=id_ in erased)
+        for id_, found in questions.items()
+    ]
+
+
+def _list_published(
+    session: Session, admin: AdminCaller, event: EventDetail, claimed_at: datetime, now: datetime
+) -> list[bytes]:
+    """Return the latest questions to people that name the event, even if it did not wait for them.
 
     Anyone can name an event as a cause, so only the questions of its own recipient count.
     """
-    if event.first_claimed_at is None:
-        return []
-    now, ids = database_now(session), set[bytes]()
+    ids = set[bytes]()
     for name in {event.event_id, event.conversation_id}:
         start = None if name == event.event_id else decode_id(Prefix.EVENT, event.event_id)
         ids.update(ConversationIds(session, admin, name).first(_SCAN_LIMIT, start=start))
-    since, until = map(format_timestamp, (event.first_claimed_at, event.finished_at or now))
+    since, until = map(format_timestamp, (claimed_at, event.finished_at or now))
     sent_ids = [
         row.event_id
         for row in lookup.iter_envelopes(session, sorted(ids))
@@ -64,19 +99,41 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
             .where(table.c.event_id.in_(sent_ids), Client.answered_by_people)
         )
     ]
-    questions = lookup.load_events(session, sorted(asked_ids)[-MAX_QUESTIONS:], RowWithPayload)
-    answers = load_answers(session, list(questions))
-    return [_build_question(found, answers.get(id_), now) for id_, found in questions.items()]
+    return sorted(asked_ids)[-_MAX_PUBLISHED:]
+
+
+def _load_copies(
+    session: Session, asker_id: bytes, ids: Sequence[bytes]
+) -> dict[bytes, bytes | None]:
+    """Return the payloads of completed questions, as far as their project or their asker keeps them."""
+    copies = select(EventStep.question_id, EventStep.question).filter_by(event_id=asker_id)
+    found = session.execute(copies.where(EventStep.question_id.in_(ids)))
+    return {row.question_id: row.question for row in found} | load_kept_payloads(session, ids)
 
 
 def _build_question(
-    found: LocatedEvent[RowWithPayload], answer: Answer | None, now: datetime
+    found: LocatedEvent[RowWithPayload],
+    copy: bytes | None,
+    answer: Answer | None,
+    now: datetime,
+    *,
+    is_erased: bool,
 ) -> AskedQuestion:
     summary, row = summarize_event(found, now), found.row
-    if answer is None or row.result is None:
-        text = (
-            parse_question(row.payload, orjson.loads(row.envelope)).summary if row.payload else None
-        )
-        return AskedQuestion(summary, text, None, None)
-    value = None if answer.decision == "accept" else row.result.partition(b',"value":')[2][:-1]
-    return AskedQuestion(summary, answer.summary, answer, decode_string(value))
+    if is_erased:
+        return AskedQuestion(summary, None, None, is_erased, None, None)
+    ended_at = row.finished_at or (row.expires_at if summary.status is Status.EXPIRED else None)
+    payload, value = row.payload or copy, row.result or b""
+    if answer is None:
+        text = parse_question(payload, orjson.loads(row.envelope)).summary if payload else None
+    else:
+        text = answer.summary
+        value = b"" if answer.decision == "accept" else value.partition(b',"value":')[2][:-1]
+    return AskedQuestion(summary, text, ended_at, is_erased, answer, _shorten(value))
+
+
+def _shorten(value: bytes) -> str | None:
+    """Return the start of a JSON string's text, or of any other JSON value except null."""
+    if (text := decode_string(value)) is None and value != b"null":
+        text = value[: 4 * _REPLY_LENGTH].decode(errors="ignore")
+    return text[:_REPLY_LENGTH] if text else None

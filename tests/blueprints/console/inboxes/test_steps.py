@@ -57,16 +57,20 @@ def test_timeline_has_each_step_also_after_completion_and_in_the_archive(
     assert read_timeline(browser, event) == entries
 
 
-def test_steps_do_not_push_a_failure_out_of_the_timeline(
+def test_many_steps_are_folded_and_do_not_hide_a_failure(
     world: World, alice: Caller, event: dict[str, Any]
 ) -> None:
     settle(alice, event, "release", error={"code": "boom", "message": "It broke."})
     (again,) = alice.claim()
     for number in range(1, MAX_STEPS):
         settle(alice, again, "renew", step={"name": str(number), "result": 1})
-    entries = read_timeline(signed_in(world), event)
-    assert sum(entry.startswith("Step ") for entry in entries) == MAX_STEPS
-    assert entries[3].startswith("Attempt failed")
+    browser = signed_in(world)
+    first, failure, folded, last, _ = read_timeline(browser, event)[2:]
+    assert (first[:15], failure[:14]) == ("Step 1 finished", "Attempt failed")
+    assert folded.startswith(f"Steps 2 to {MAX_STEPS - 1} finished")
+    assert last == f"Step {MAX_STEPS} finished: {MAX_STEPS - 1}"
+    names = browser.page.one("details", **{"class": "repeats"}).all("code")
+    assert [name.text for name in names] == [str(number) for number in range(1, MAX_STEPS - 1)]
 
 
 def test_results_are_shown_with_the_payload_and_audited(
@@ -119,3 +123,16 @@ def test_quarantined_event_says_that_a_redrive_keeps_its_steps(
 def test_erased_event_shows_no_step(world: World, event: dict[str, Any]) -> None:
     erase(world.service("acme", "admin", ALL_TENANT), event)
     assert not [entry for entry in read_timeline(signed_in(world), event) if "Step" in entry]
+
+
+def test_results_that_the_page_cuts_off_can_be_downloaded(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    for name in ("a", "b", "c"):
+        settle(alice, event, "renew", step={"name": name, "result": name * 150_000})
+    browser = open_payload(signed_in(world), event["event_id"])
+    path = f"/events/{event['event_id']}/steps"
+    assert browser.send(path).json["steps"]["c"] == "c" * 150_000
+    assert actions(world).count(("payload.read", "done")) == 2
+    set_redacted_paths(world, "/n")
+    assert browser.post(path, {"csrf": browser.token()}).status_code == 404
