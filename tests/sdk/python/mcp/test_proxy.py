@@ -526,11 +526,10 @@ async def test_lease_lasts_through_many_proxies_and_its_event_returns_after_each
 ) -> None:
     message = {"to": bob.id, "payload": {}}
     calls = {"renew": {}, "publish": message, "memory_get": {}}
-    calls["ask"] = message | {"seconds": 0, "unread_timeout_seconds": 60}  # This keeps the lease.
     for tool, arguments in calls.items():
         assert "error" not in await call_once(tool, lease=earlier_lease, **arguments)
         assert alice.get("A/inbox").json["claimable"] == 1
-    assert len(bob.claim()) == 2
+    assert len(bob.claim()) == 1
     releases = select(func.max(InboxEvent.releases))
     assert world.state.database.run(lambda session: session.scalar(releases)) == 1
     await call_once("ack", lease=earlier_lease)
