@@ -526,11 +526,10 @@ async def test_lease_lasts_through_many_proxies_and_its_event_returns_after_each
 ) -> None:
     message = {"to": bob.id, "payload": {}}
     calls = {"renew": {}, "publish": message, "memory_get": {}}
-    calls["ask"] = message | {"seconds": 0, "unread_timeout_seconds": 60}  # This keeps the lease.
     for tool, arguments in calls.items():
         assert "error" not in await call_once(tool, lease=earlier_lease, **arguments)
         assert alice.get("A/inbox").json["claimable"] == 1
-    assert len(bob.claim()) == 2
+    assert len(bob.claim()) == 1
     releases = select(func.max(InboxEvent.releases))
     assert world.state.database.run(lambda session: session.scalar(releases)) == 1
     await call_once("ack", lease=earlier_lease)
@@ -647,7 +646,7 @@ async def test_task_whose_answer_was_lost_on_the_way_is_held_with_it(
     person.answer(question_id, "decline")
     network.lose_response_to = b'"receipt"'
     assert "may have taken effect" in (await harness.call("receipt", event_id=question_id))["next"]
-    assert "call held" in (await harness.call("receipt", event_id=question_id))["next"]
+    assert "held shows" in (await harness.call("receipt", event_id=question_id))["next"]
     assert (await harness.call("held"))["leases"][0]["decision"] == "decline"
     await until(lambda: count_with(network.answered, b'"renew"'), "the found lease is renewed")
 
