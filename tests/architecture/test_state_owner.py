@@ -31,6 +31,7 @@ OTHER_COLUMNS = {
     "restante/inbox/leasing/settle.py": "the end of a renewed lease",
     "restante/inbox/publishing/supersede.py": "superseded",
     "restante/inbox/state/awaited_events.py": "the options of a scheduled event",
+    "restante/inbox/state/saved_questions.py": "the bytes of steps and questions",
     "restante/operations/restore.py": "generations and the ends of leases",
 }
 """The other modules that write to the event tables, and what they write."""

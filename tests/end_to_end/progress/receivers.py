@@ -61,7 +61,9 @@ RECEIVERS = {
 class CallbackServer(SdkServer):
     """A server that trusts one local port, on which one receiver runs at a time."""
 
-    def __init__(self, folder: Path, *, require_signatures: bool = False) -> None:
+    def __init__(
+        self, folder: Path, database_url: str | None = None, *, require_signatures: bool = False
+    ) -> None:
         self._port, authority = free_port(), trustme.CA()
         ca_file, pem_file = str(folder / "ca.pem"), str(folder / "receiver.pem")
         authority.cert_pem.write_to_path(ca_file)
@@ -76,7 +78,8 @@ class CallbackServer(SdkServer):
             "RESTANTE_EGRESS_CA_FILE": ca_file,
         }
         super().__init__(
-            LiveServer.in_folder(folder, settings=settings), require_signatures=require_signatures
+            LiveServer.in_folder(folder, database_url, settings=settings),
+            require_signatures=require_signatures,
         )
 
     def read_trace(self, event_id: str) -> str:

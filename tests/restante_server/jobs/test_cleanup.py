@@ -137,7 +137,8 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
 
 def test_every_table_with_expires_at_is_cleaned_up() -> None:
     """Event tables are exempt because timers expire their rows."""
-    pruned = {column.table.name for column, _ in EXPIRY_COLUMNS} | {"restante_refresh_family"}
+    pruned = {column.table.name for column, _ in EXPIRY_COLUMNS}
+    pruned |= {"restante_refresh_family", "restante_kept_payload"}  # Each has its own function.
     expiring = {table.name for table in metadata.sorted_tables if "expires_at" in table.c}
     assert expiring - pruned == {
         "restante_agent_inbox",

@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 import pytest
 
-from restante_agent import Publication, StaleClaim
+from restante_agent import Client, Publication, StaleClaim
 from tests.end_to_end.progress.receivers import CallbackServer
 from tests.sdk.js.node_tests import with_package
 from tests.sdk.python.real_server import PROJECT, Account, SdkServer
@@ -136,16 +136,16 @@ await new Agent(new Client(), handle, { concurrency: 2, prefetch: false, leaseSe
 """
 
 
-def shorten_leases(agent: Agent) -> int:
+def shorten_leases(client: Client) -> int:
     """Let the dead workers' leases expire soon, and return their number.
 
     Leases that start short could run out under a live worker on a busy machine.
     """
-    events = list(agent.client.leases.list())
+    events = list(client.leases.list())
     for event in events:
         if event.lease_remaining_ms > 1000:
             with suppress(StaleClaim):
-                agent.client.renew(event, lease_seconds=1)
+                client.renew(event, lease_seconds=1)
     return len(events)
 
 
@@ -172,9 +172,9 @@ def test_killed_jobs_continue_on_other_workers(agent_on_backend: Agent) -> None:
         settings = f"worker = {worker}, stepsLeft = {choose.randint(1, 9)}"
         settings += f", delayMs = {choose.randrange(10)}, steps = {STEPS}"
         wait_for_exit(agent.start(f"let {settings};{JOB}"), -signal.SIGKILL)
-        shorten_leases(agent)
+        shorten_leases(agent.client)
     assert count_interrupted_workers(agent.read_records()) == KILLS
-    wait_until(lambda: shorten_leases(agent) == 0, "all leases have expired")
+    wait_until(lambda: shorten_leases(agent.client) == 0, "all leases have expired")
     agent.start(f"let worker = -1, stepsLeft = Infinity, steps = {STEPS};{JOB}")
     results = {
         event_id: agent.wait_for_status(event_id, "completed").result for event_id in event_ids
