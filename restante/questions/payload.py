@@ -113,8 +113,6 @@ def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) ->
         return QuestionContent(None, payload, decisions=decisions)
     if (decisions := _parse_decisions(members.get("decisions"))) is not None:
         members.pop("decisions", None)
-        if envelope and envelope.get("type") == "result.confirmation" and "proposal" in members:
-            decisions -= {Decision.RESPOND}  # The listener can only send a result or withhold it.
     whole = QuestionContent(None, payload, decisions=decisions)
     text, proposal, choices = (members.pop(name, None) for name in ("text", "proposal", "choices"))
     if text is None or not isinstance(text.value, str):

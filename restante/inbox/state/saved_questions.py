@@ -15,7 +15,7 @@ therefore does not wait (see `lock_askers`).
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -149,18 +149,25 @@ def _build_columns(asker: EventRow, label: QuestionLabel, now: datetime) -> dict
 
 
 def save_answers(
-    session: Session, askers: Iterable[LockedEvent], answers: Mapping[bytes, Answer]
+    session: Session, askers: Sequence[LockedEvent], answers: Mapping[bytes, Answer]
 ) -> None:
     """Store how the questions of locked events have ended. `answers` is by the question's id."""
-    for asker in askers:
-        question_id = not_null(asker.question_id)
-        saved = _find_by_id(session, asker.event_id, question_id)
-        if saved is None or _is_final(asker, saved):
-            continue
-        outcome = _format_outcome(question_id, answers[question_id])
-        size = len(saved.question or b"") + len(outcome)
-        _SAVE_OUTCOME.defer(session, [((saved.event_id, saved.name_hash), (outcome, size))])
-        _ADD_BYTES.defer(session, [(rows.primary_key(asker), (size - saved.size,))])
+    if not askers:
+        return
+    by_id = {asker.event_id: asker for asker in askers}
+    query = _SELECT.where(
+        EventStep.event_id.in_(by_id), EventStep.question_id.in_([a.question_id for a in askers])
+    )
+    outcomes, added = [], []
+    for saved in map(StepRow._make, session.execute(query)):
+        asker, question_id = by_id[saved.event_id], not_null(saved.question_id)
+        if not _is_final(asker, saved):
+            outcome = _format_outcome(question_id, answers[question_id])
+            size = len(saved.question or b"") + len(outcome)
+            outcomes.append(((saved.event_id, saved.name_hash), (outcome, size)))
+            added.append((rows.primary_key(asker), (size - saved.size,)))
+    _SAVE_OUTCOME.defer(session, outcomes)
+    _ADD_BYTES.defer(session, added)
 
 
 def has_final_outcome(session: Session, asker: LockedEvent) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple
@@ -136,4 +137,4 @@ def _shorten(value: bytes) -> str | None:
     """Return the start of a JSON string's text, or of any other JSON value except null."""
     if (text := decode_string(value)) is None and value != b"null":
         text = value[: 4 * _REPLY_LENGTH].decode(errors="ignore")
-    return text[:_REPLY_LENGTH] if text else None
+    return re.sub(r"[\r\n\t]+", " ", text[:_REPLY_LENGTH]) if text else None

@@ -73,6 +73,8 @@ export class HandlerRun {
     this.hasHandlerEnded = true;
     const own = ending && !this.interruption ? this.#addOutcome(ending, outageErrors, log) : null;
     await this.#waitForSteps();
+    // If this fails, the next run tries it again.
+    if (ending && "error" in ending) await this.steps.forgetUncaught(ending.error).catch(() => {});
     this.isClosed = true;
     const pending = !this.interruption && this.questions.pending;
     // A question that has failed came before the pending one, which would make its failure final.
@@ -137,7 +139,16 @@ export class HandlerRun {
   }
 
   ask(name, to, payload, options) {
-    return this.#start(name, this.isClosed, (call) => this.questions.ask(call, to, payload, options));
+    const promise = this.#start(name, this.isClosed, (call) => this.questions.ask(call, to, payload, options));
+    // Without `await`, the test `decision !== "decline"` would pass.
+    const get = () => {
+      const error = new TypeError(
+        `The question ${quote(String(name))} was not awaited. Write await delivery.ask(...).`,
+      );
+      this.interruption ??= { error, at: this.store.clock.now() };
+      throw error;
+    };
+    return Object.defineProperty(promise, "decision", { get });
   }
 
   /**

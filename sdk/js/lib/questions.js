@@ -57,11 +57,18 @@ export class Questions {
    * @param {Call} call
    * @param {JsonObject} question
    */
-  #wait(call, question) {
+  async #wait(call, question) {
     const run = this.#run;
     const { stopReason } = run.delivery;
     if (stopReason !== null) throw run.interrupt(call, new errors.Stopped(stopReason));
+    const isFirst = this.pending === null;
     this.pending ??= question;
+    try {
+      const saving = isFirst && run.steps.keepCaughtErrors();
+      if (saving) await saving;
+    } catch (error) {
+      throw run.interrupt(call, error);
+    }
     return run.suspend(call);
   }
 }
@@ -73,6 +80,8 @@ function buildQuestion({ name, enclosing }, to, payload, options) {
       `The question ${quote(name)} needs a recipient's name and a payload object. Call ask(name, to, payload).`,
     );
   }
+  const refused = ["requirePerson", "timeout", "orderingKey", "idempotencyKey"].find((key) => options?.[key] != null);
+  if (refused) throw new errors.ConfigurationError(`delivery.ask() does not take ${refused}. Remove that option.`);
   const step = platform.stepContext ? enclosing[0]?.name : undefined;
   return copyJson(toJsonValue(toQuestion({ ...toFields(options), to, payload, name, step }), "ask", MAX_DEPTH + 1));
 }

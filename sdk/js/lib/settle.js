@@ -702,7 +702,8 @@ export const findFailedQuestion = (error) =>
 const rejectForQuestion = ({ isLoop, questionName, status }) =>
   new Reject(
     `${isLoop ? "loop" : "ask_failed"}: The question ${quote(questionName)} has no answer, because ` +
-      `${isLoop ? "the loop limit stopped it" : `it is ${status}`}. A redrive asks again, unless a later step is saved.`,
+      `${isLoop ? "the loop limit stopped it" : `it is ${status}`}. A redrive asks again, unless a later step is saved. ` +
+      "In that case, use Amend and redrive to start the job afresh.",
   );
 
 /**
@@ -730,7 +731,7 @@ export function buildOutageRelease(text, seconds) {
 }
 
 /** Return a thrown value, followed by its causes and the members of each AggregateError. */
-function listCauses(error) {
+export function listCauses(error) {
   const found = new Set([error]);
   for (const item of found) {
     if (item instanceof Error || typeof item?.stack === "string") found.add(item.cause);

@@ -1,11 +1,12 @@
 /** delivery.step(): functions that run once for an event. `delivery.event.steps` holds their results by name. */
+import { CaughtErrors } from "./caught_errors.js";
 import { jsonSize, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { quote } from "./escape.js";
 import { checkFunction } from "./handler_options.js";
 import { PROXY_LIMIT } from "./http.js";
 import { copyJson } from "./json.js";
-import { operationOf, Reject } from "./settle.js";
+import { listCauses, operationOf, Reject } from "./settle.js";
 
 /**
  * @import { Call } from "./calls.js"
@@ -24,12 +25,14 @@ export class Steps {
   #usedNames = new Set();
   /** The names of the saved and the unfinished steps, which count towards the limit. */
   #countedNames;
+  #caught;
 
   /** @param {HandlerRun} run */
   constructor(run) {
     this.#run = run;
     this.#delivery = run.delivery;
     this.#countedNames = new Set(Object.keys(run.delivery.event.steps ?? {}));
+    this.#caught = new CaughtErrors(run.delivery.event.steps ?? {});
   }
 
   /** @param {Call} call */
@@ -37,6 +40,8 @@ export class Steps {
     const run = this.#run;
     const { name } = call;
     run.reserveName(call, "step", this.#usedNames);
+    const savedError = this.#caught.findSaved(name);
+    if (savedError) throw this.#fail(call, savedError);
     try {
       checkFunction(`The second argument of the step ${quote(name)}`, work);
       if (!this.#isSaved(name)) await this.#prepare(name);
@@ -85,15 +90,36 @@ export class Steps {
       if (call.halt === "waiting") return run.suspend(call);
       // A library may report an abort with any error.
       if (this.#delivery.stopReason !== null) run.interrupt(call, new errors.Stopped(this.#delivery.stopReason));
-      this.#usedNames.delete(call.name);
-      this.#countedNames.delete(call.name);
-      for (const release of call.nameReleases) release();
-      throw error;
+      throw this.#fail(call, error);
     }
     if (call.halt === "waiting") return run.suspend(call);
     if (call.halt) throw run.interruption.error;
     if (call.isIncomplete) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
     return result;
+  }
+
+  /**
+   * Let the handler call a failed step again, with the calls in its function. Return `error`.
+   * @param {Call} call
+   */
+  #fail({ name, nameReleases }, error) {
+    if (!operationOf(error)) this.#caught.record(name, error);
+    this.#usedNames.delete(name);
+    if (!this.#isSaved(name)) this.#countedNames.delete(name);
+    for (const release of nameReleases) release();
+    return error;
+  }
+
+  /** Save the errors that steps have thrown so far, because a question follows. Return null if there are no new ones. */
+  keepCaughtErrors() {
+    const step = this.#caught.keep(this.#delivery.event.steps ?? {});
+    return step && this.#save(step.name, step.result);
+  }
+
+  /** Let a retry repeat the steps whose saved errors have left the handler as `error`. */
+  async forgetUncaught(error) {
+    const step = this.#caught.forget(listCauses(error), Object.values(this.#delivery.event.answers ?? {}));
+    if (step) await this.#save(step.name, step.result);
   }
 
   async #save(name, returned) {

@@ -79,7 +79,12 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     for asker, asked in ((agent, peer), (peer, agent)):  # The asker keeps a copy of both texts.
         asked.publish(asker, priority=9)
         question = {"recipients": [asked.id], "type": "t", "payload": {"text": marker}}
-        settle(asker, asker.claim(limit=1)[0], "release", ask=question | {"priority": 9})
+        settle(
+            asker,
+            asker.claim(limit=1)[0],
+            "release",
+            ask=question | {"priority": 9, "name": marker, "step": marker},
+        )
         settle(asked, asked.claim(limit=1)[0], result=marker)
         settle(asker, asker.claim(limit=1)[0], "release", delay_seconds=3600)
     rejected = admin.get("admin/quarantine").json["events"][0]["event_id"]

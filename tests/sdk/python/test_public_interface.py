@@ -28,13 +28,16 @@ TYPED_PROGRAM = """\
 from typing import Any, assert_type
 from restante_agent import Ack, Agent, Answer, AsyncAgent, AsyncClient, Client, Delivery, types
 
+async def stats() -> types.Stats:
+    return await AsyncClient().inbox.stats()
+
 async def handle(delivery: Delivery) -> None:
     assert_type(await AsyncClient().rooms.get("room_1"), types.Room)
     await AsyncClient().publish("a", delivery.payload, priority=1)
     await AsyncClient().publish("a", {}, order_key="k")  # wrong
     delivery.confirm_lease()  # wrong
-    assert_type(await delivery.step("a", AsyncClient().inbox.stats, result_type=types.Stats), types.Stats)
-    (await delivery.step("b", AsyncClient().inbox.stats)).head  # wrong
+    assert_type(await delivery.step("a", stats, result_type=types.Stats), types.Stats)
+    (await delivery.step("b", stats)).head  # wrong
     assert_type(delivery.step("c", lambda: "text"), str)
     assert_type(delivery.step("d", lambda: {"a": (1,)}), dict[str, Any])
     assert_type(delivery.step("e", list, result_type=list[int]), list[int])

@@ -233,6 +233,7 @@ def action_for_error(
     raised = _flatten(error)
     if all(isinstance(item, errors.Stopped) for item in raised):
         return action_for_stop(delivery)
+    delivery.uncaught = list(_iter_causes(error, "__cause__"))
     failed_question = _reject_for_question(error)
     delivery.has_failed_question = failed_question is not None
     if reject := reject_for_loop(error) or failed_question:
@@ -324,20 +325,24 @@ def _reject_for_question(error: BaseException) -> Reject | None:
             return _make_reject(
                 f"ask_failed: The question {item.name!r} ({item.event_id}) is {item.status} and has no"
                 " result. A redrive asks it again, unless the event has saved a later step or question."
+                " In that case, use Amend and redrive to start the job afresh."
             )
     return None
 
 
 def _find_failed_questions(error: BaseException, *links: str) -> Iterator[errors.AskFailed]:
-    """Yield each AskFailed that an exception leads to, through groups and the attributes `links`."""
+    return (item for item in _iter_causes(error, *links) if isinstance(item, errors.AskFailed))
+
+
+def _iter_causes(error: BaseException, *links: str) -> Iterator[BaseException]:
+    """Yield an exception and those that it leads to, through groups and the attributes `links`."""
     pending: list[object] = [error]
     seen: set[int] = set()
     while pending:
         item = pending.pop()
-        if isinstance(item, errors.AskFailed):
-            yield item
         if isinstance(item, BaseException) and id(item) not in seen:
             seen.add(id(item))
+            yield item
             pending += (getattr(item, link) for link in links)
             with suppress(Exception):  # Only an exception group has members.
                 pending += item.exceptions  # type: ignore[attr-defined]

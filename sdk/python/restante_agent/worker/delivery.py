@@ -200,7 +200,8 @@ class Delivery:
         Args:
             name: From 1 to 100 characters, and unique in a run. An event can have 1,000 steps.
             function: Takes no arguments. In async code, it may be async or return a coroutine. If
-                it raises an exception, nothing is saved, and the name can be used again.
+                it raises an exception, nothing is saved, and the name can be used again. But if a new
+                question follows, later runs get a copy of that exception from the same call.
             result_type: A type that Pydantic 2 validates the result as, before it is saved.
 
         Returns:
@@ -284,6 +285,7 @@ class WorkerDelivery(Delivery):
         self.sent_run: RunReport | None = None
         self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
         self.has_failed_question = False  # An `AskFailed` of `ask` has left the handler.
+        self.uncaught: list[object] = []  # The exception that has left the handler, and its causes.
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
         claims_without_progress = event.claim_generation - event.saved_generation
         self.earlier_releases = max(0, claims_without_progress - event.attempts)
@@ -348,7 +350,7 @@ class WorkerDelivery(Delivery):
         """Refuse further steps, and wait until those that have started are saved."""
         self._has_ended = True
         if self._steps is not None:
-            await self._steps.finish(is_async=is_async)
+            await self._steps.finish(self.uncaught, is_async=is_async)
 
     def record_step(self, renewed: RenewResult, run: RunReport | None) -> None:
         """Apply the response to a step that was sent with `run`. It can forgive earlier failures."""

@@ -82,7 +82,8 @@ class ResultFormat:
         except _NotReversibleError as error:
             raise Reject(
                 f"{start} has a value of type {error} that cannot be rebuilt from its JSON, for"
-                " example because of a secret or an excluded field. Return only the data that you need."
+                " example because of a secret, an excluded field or a subclass of the declared type."
+                " Return only the data that you need."
             ) from error
         except ValueError as error:
             log.warning("A step's result is not JSON step=%s error=%s", self._name, error)

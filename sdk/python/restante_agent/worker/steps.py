@@ -10,9 +10,9 @@ from __future__ import annotations
 import inspect
 import re
 from collections import ChainMap
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from threading import Lock
 from typing import Any, NoReturn, Protocol
@@ -27,6 +27,7 @@ from restante_agent.types import Answer, ClaimedEvent, SavedAnswer, Step, StopRe
 from restante_agent.types.outcomes import Action, Waiting
 from restante_agent.types.publishing import QUESTION_TYPE, build_publication
 from restante_agent.worker import questions
+from restante_agent.worker.caught_errors import CaughtErrors
 from restante_agent.worker.interruptions import Interruptions, RunningStep
 from restante_agent.worker.step_results import (
     MAX_STEPS,
@@ -96,6 +97,7 @@ class Steps:
         self.interruptions = Interruptions(partial(store.get_grace_seconds, delivery))
         self._used: set[tuple[str, str]] = set()
         self._counted = set(delivery.event.steps or ())  # The steps that are saved or running.
+        self._caught = CaughtErrors(delivery.event.steps or {})
         self._running_functions = 0
         self._new_results: dict[str, Any] = {}
         self._redriven_question: Waiting | None = None
@@ -157,13 +159,18 @@ class Steps:
                 f"{call} was never awaited, so it did not run. In async code, write await {call}."
             )
 
-    async def finish(self, *, is_async: bool) -> None:
+    async def finish(self, uncaught: Collection[object], *, is_async: bool) -> None:
         """Give the steps that the handler has left behind time to end, and wait for their saves.
 
         For example, `asyncio.gather` leaves the other steps running when one of them fails.
+        `uncaught` has the exception that has ended the handler, and its causes.
         """
         try:
             await self.interruptions.wait_for_steps(is_async=is_async)
+            answers = (self._delivery.event.answers or {}).values()
+            if uncaught and (step := self._caught.forget(uncaught, answers)):
+                with suppress(errors.HandlerExit):  # The next run then tries this again.
+                    await self._run_in_store(partial(self._save, step), is_async=is_async)
         finally:
             await self._wait_for_saves(is_async=is_async)
 
@@ -191,6 +198,9 @@ class Steps:
             asked.step = step.name
         if (saved := self._store.find_answer(self._delivery, asked)) is None:
             reason = self._delivery.stop_reason
+            if reason is None and self.interruptions.cause is None:
+                self.interruptions.record(asked)
+                await self._keep_caught_errors(is_async=is_async)
             refusal = asked if reason is None else errors.Stopped(str(reason))
             await self.interruptions.interrupt(refusal, is_async=is_async)
         if mismatch := questions.find_mismatch(asked, saved):
@@ -201,6 +211,14 @@ class Steps:
         except errors.AskFailed:
             self._redriven_question = asked if saved.redriven else self._redriven_question
             raise
+
+    async def _keep_caught_errors(self, *, is_async: bool) -> None:
+        with self._lock:
+            step = self._caught.keep(self._get_saved())
+        if step is not None:
+            with self.interruptions.running(step["name"]):  # Other questions wait for it.
+                save = self._run_in_store(partial(self._save, step), is_async=is_async)
+                await self._interrupt_on_exit(save, is_async=is_async)
 
     async def _run(
         self, name: str, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
@@ -224,11 +242,14 @@ class Steps:
         name, guard = step.name, partial(self._interrupt_on_exit, is_async=is_async)
         result = None
         try:
+            self._caught.raise_saved(name)
             if name not in self._get_saved():
                 await guard(self._prepare(name, is_async=is_async))
             if name not in self._get_saved():  # It can also arrive with a resumed lease.
                 result = form.validate(await self._call(step, function, is_async=is_async))
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, Exception):
+                self._caught.record(name, error)
             self._free_names(step)
             raise
         return await guard(self._keep(name, result, form, is_async=is_async))

@@ -31,18 +31,17 @@ def list_buttons(person: Browser, event_id: str) -> set[str]:
 
 
 @pytest.mark.parametrize(
-    ("payload", "event_type", "offered"),
+    ("payload", "offered"),
     [
-        (PROPOSAL, "t", {"accept", "edit", "respond"}),
-        (PROPOSAL, "result.confirmation", {"accept", "edit"}),
-        (PROPOSAL | {"decisions": None}, "t", {"accept", "edit", "respond"}),
-        (PROPOSAL | {"decisions": ["accept", "accept"]}, "t", {"accept"}),
-        (PROPOSAL | {"decisions": ["edit", "respond"]}, "t", {"edit", "respond"}),
-        (PROPOSAL | {"decisions": []}, "t", set()),
-        ({"text": "Go?", "decisions": ["accept", "edit"]}, "t", {"accept"}),
-        (CHOICES | {"decisions": ["accept", "decline"]}, "t", {"choice"}),
-        (CHOICES | {"decisions": ["respond"]}, "t", {"choice", "respond"}),
-        ({"txet": "Go?", "decisions": ["respond"]}, "t", {"respond"}),
+        (PROPOSAL, {"accept", "edit", "respond"}),
+        (PROPOSAL | {"decisions": None}, {"accept", "edit", "respond"}),
+        (PROPOSAL | {"decisions": ["accept", "accept"]}, {"accept"}),
+        (PROPOSAL | {"decisions": ["edit", "respond"]}, {"edit", "respond"}),
+        (PROPOSAL | {"decisions": []}, set()),
+        ({"text": "Go?", "decisions": ["accept", "edit"]}, {"accept"}),
+        (CHOICES | {"decisions": ["accept", "decline"]}, {"choice"}),
+        (CHOICES | {"decisions": ["respond"]}, {"choice", "respond"}),
+        ({"txet": "Go?", "decisions": ["respond"]}, {"respond"}),
     ],
 )
 def test_only_offered_decisions_are_accepted(
@@ -50,11 +49,10 @@ def test_only_offered_decisions_are_accepted(
     approvals: Caller,
     person: Browser,
     payload: Any,
-    event_type: str,
     offered: set[str],
 ) -> None:
     for name, form in FORMS.items():
-        event_id = ask(alice, approvals, payload, type=event_type)
+        event_id = ask(alice, approvals, payload)
         assert list_buttons(person, event_id) == {*offered, "decline"}
         assert "Other fields" not in person.page.text
         assert WARNING not in person.page.text

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { AskFailed, Reject } from "restante-agent";
-import { makeDelivery } from "restante-agent/testing";
+import { makeDelivery, runHandler } from "restante-agent/testing";
 
 import { createJob, HOUR, importLib, mustNotRun, PERSON, runUntilEmpty } from "./support.mjs";
 
@@ -233,4 +233,69 @@ test("questions work in steps on a platform without AsyncLocalStorage", async (t
     await job.run();
     assert.equal(job.row.status, "completed");
   }
+});
+
+/** Return a step's function that fails in its first call, and counts its calls. */
+function failOnce() {
+  const work = () => {
+    work.calls += 1;
+    if (work.calls === 1) throw Object.assign(new TypeError("refused"), { status: 402, response: new Map() });
+    return "paid";
+  };
+  return Object.assign(work, { calls: 0 });
+}
+
+test("a step that failed before a question runs again only where the answer allows", async () => {
+  for (const [answers, expected] of [
+    [["decline"], [[true, 402], 1]],
+    [
+      ["accept", "accept"],
+      ["paid", 2],
+    ],
+  ]) {
+    const pay = failOnce();
+    async function handler({ ask, step }) {
+      let paid;
+      try {
+        paid = await step("pay", pay);
+      } catch (error) {
+        const { decision } = await ask("retry", "approvals", { text: `Retry after ${error}?` });
+        if (decision !== "accept") return [error instanceof TypeError, error.status];
+        paid = await step("pay", pay);
+      }
+      await ask("later", "approvals", {});
+      return paid;
+    }
+    const { row } = await runJob(handler, ...answers);
+    assert.deepEqual([row.result, pay.calls], expected);
+  }
+});
+
+test("a caught error that leaves the handler is retried, unless a person has declined", async () => {
+  for (const [answer, expected] of [
+    ["accept", ["paid", 2]],
+    ["decline", ["gave up", 1]],
+  ]) {
+    const pay = failOnce();
+    const handler = ({ ask, step, attempts }) =>
+      step("pay", pay).catch(async (error) => {
+        await ask("retry", "approvals", {});
+        if (attempts === 3) return "gave up";
+        throw error;
+      });
+    const job = await runJob(handler, answer);
+    assert.deepEqual([job.row.result, pay.calls], expected);
+  }
+});
+
+test("reading the decision of a question that is not awaited starts no step", async () => {
+  const handler = async ({ ask, step }) => {
+    if (ask("pay", "approvals", {}).decision !== "decline") await step("pay", mustNotRun);
+  };
+  await assert.rejects(runHandler(handler, makeDelivery()), /await/);
+});
+
+test("a question refuses the options of client.ask", async () => {
+  const handler = ({ ask }) => ask("a", "approvals", {}, { requirePerson: true });
+  await assert.rejects(runHandler(handler, makeDelivery()), /requirePerson/);
 });

@@ -84,7 +84,12 @@ def review(
     repository = Repository.parse(url or str(root / NAME))
     client = client or build_client()
     reviewer = PullRequestReviewer(handler, client, repository, ["friEnd"], environ)
-    lease = {"lease_remaining_ms": 60_000, "claim_generation": 1, "attempts": 1}
+    lease = {
+        "lease_remaining_ms": 60_000,
+        "claim_generation": 1,
+        "saved_generation": 0,
+        "attempts": 1,
+    }
     delivery = WorkerDelivery(
         Mock(
             **raw | {"producer": None, "ordering_key": "a"},

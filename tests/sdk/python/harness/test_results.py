@@ -441,7 +441,7 @@ def test_result_of_a_superseded_event_is_not_posted(station: Workstation, lease:
 
 @pytest.mark.parametrize("is_asked", [True, False])
 def test_superseding_stops_no_ordinary_handler(*, is_asked: bool) -> None:
-    event = Mock(lease_remaining_ms=1000, claim_generation=1, attempts=1)
+    event = Mock(lease_remaining_ms=1000, claim_generation=1, saved_generation=0, attempts=1)
     delivery, client = WorkerDelivery(event), Mock()
     delivery.stops_if_superseded = is_asked
     client.with_options().renew = AsyncMock(return_value=Mock(raw={"superseded": True}))

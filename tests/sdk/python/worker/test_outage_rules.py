@@ -36,7 +36,13 @@ class ManualWait(OutageWait):
     def start(self, event_id: str) -> tuple[Delivery, HandlerStart]:
         """Start a handler as soon as the wait allows it."""
         self.now += self.seconds_left
-        event = Mock(event_id=event_id, lease_remaining_ms=1000, claim_generation=1, attempts=1)
+        event = Mock(
+            event_id=event_id,
+            lease_remaining_ms=1000,
+            claim_generation=1,
+            saved_generation=0,
+            attempts=1,
+        )
         delivery = WorkerDelivery(event)
         if self.is_active:
             assert self.start_handler(delivery) is None
