@@ -162,6 +162,9 @@ def _erase_from_notice(session: Session, notice: LocatedEvent[StoredRow]) -> Non
     # The `unread_escalation` events of older versions are notices too, but have no outcome.
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:
         payload = reports.without_outcome(payload, reason=ERASED)
+    if notice.table == "agent_inbox":  # Its handler can still save new steps.
+        key = {"recipient_id": notice.recipient_id, "sequence_number": notice.sequence_number}
+        session.execute(update(InboxEvent).filter_by(**key).values(steps=0, step_bytes=0))
     _erase_content(session, notice, payload=payload)
     signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
     session.execute(

@@ -258,6 +258,20 @@ def test_erasing_a_completed_event_keeps_its_report_its_ack_and_other_recipients
     assert len(bob.get("events?correlation_id=shared").json["events"]) == 1
 
 
+def test_erased_steps_of_a_report_no_longer_count_towards_its_limit(
+    admin: Caller, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice, **marked())
+    settle(alice, event := claim_one(alice))
+    (report,) = bob.claim()
+    step = {"name": "large", "result": "x" * 5_000_000}
+    settle(bob, report, "renew", step=step)
+    erase(admin, event)
+    settle(bob, report, "renew", step=step)
+    settle(bob, report, "release")
+    assert list(bob.claim()[0]["steps"]) == ["large"]
+
+
 @pytest.mark.parametrize("erased", [0, 1])
 def test_an_amended_event_and_its_correction_are_erased_together(
     world: World, admin: Caller, alice: Caller, bob: Caller, erased: int
