@@ -26,7 +26,7 @@ pytestmark = [
     pytest.mark.timeout(900),
 ]
 
-# The worker kills itself when the model has replied in the named step, or when the handler returns.
+# The worker kills itself when the model has replied in the named step, or when the handler ends.
 RUN_UNTIL_KILLED = """
 import os, signal, sys
 from examples import reviewed_reply as example
@@ -38,7 +38,13 @@ def kill_at(point, value):
 
 write = example.write
 example.write = lambda instructions, text: kill_at(instructions, write(instructions, text))
-handle = lambda delivery: kill_at("return", example.handle(delivery))
+
+def handle(delivery):
+    try:
+        return example.handle(delivery)
+    finally:
+        kill_at("return", None)
+
 example.Agent(example.Client(), handle).run(until_empty=True)
 """
 

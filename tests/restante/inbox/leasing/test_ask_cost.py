@@ -47,7 +47,8 @@ def test_thousand_waits_cost_no_more_statements_than_one_for_a_week(
         assert inbox.take() == []
         assert any(map(EVENT_WRITE.search, idle(4)))
         idle(0)  # One pass runs at most 600 timers of an inbox.
-        events = inbox.take(limit=count, lease_seconds=3600)
+        # One response cannot hold that many answers.
+        events = [event for _ in range(2) for event in inbox.take(limit=count, lease_seconds=3600)]
         assert [event.json["answer"]["status"] for event in events] == ["expired"] * count
         inbox.settle(*(Ack(event.id, event.generation) for event in events))
         return max(map(len, passes))
