@@ -16,8 +16,8 @@ import pytest
 
 from tests.end_to_end.progress.receivers import RECEIVERS, CallbackServer
 from tests.sdk.js.node_tests import with_package
-from tests.sdk.js.test_steps import shorten_leases
 from tests.sdk.python.logins import InvitedMember
+from tests.sdk.python.real_server import shorten_leases
 from tests.support.ports import is_listening
 from tests.support.processes import Process
 from tests.support.programs.npm import node

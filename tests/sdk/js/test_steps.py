@@ -7,17 +7,16 @@ import random
 import signal
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
 
-from restante_agent import Client, Publication, StaleClaim
+from restante_agent import Publication
 from tests.end_to_end.progress.receivers import CallbackServer
 from tests.sdk.js.node_tests import with_package
-from tests.sdk.python.real_server import PROJECT, Account, SdkServer
+from tests.sdk.python.real_server import PROJECT, Account, SdkServer, shorten_leases
 from tests.support.processes import Process
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -134,19 +133,6 @@ async function handle({ event, step }) {
 }
 await new Agent(new Client(), handle, { concurrency: 2, prefetch: false, leaseSeconds: 600 }).run();
 """
-
-
-def shorten_leases(client: Client) -> int:
-    """Let the dead workers' leases expire soon, and return their number.
-
-    Leases that start short could run out under a live worker on a busy machine.
-    """
-    events = list(client.leases.list())
-    for event in events:
-        if event.lease_remaining_ms > 1000:
-            with suppress(StaleClaim):
-                client.renew(event, lease_seconds=1)
-    return len(events)
 
 
 def count_interrupted_workers(records: list[Any]) -> int:

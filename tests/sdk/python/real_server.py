@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from restante_agent import AsyncClient, Client
+from restante_agent import AsyncClient, Client, StaleClaim
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
 from tests.sdk.python.command_line import AgentCommand, client_variables
@@ -101,6 +102,19 @@ class SdkServer:
     def service(self, *scopes: str) -> Account:
         created = self._enrolled.service(*scopes)
         return Account(self.served.url, created.public_id, created.client_secret)
+
+
+def shorten_leases(client: Client) -> int:
+    """Let the dead workers' leases expire soon, and return their number.
+
+    Leases that start short could run out under a live worker on a busy machine.
+    """
+    events = list(client.leases.list())
+    for event in events:
+        if event.lease_remaining_ms > 1000:
+            with suppress(StaleClaim):
+                client.renew(event, lease_seconds=1)
+    return len(events)
 
 
 def start_sdk_server(folder: Path, **settings: str) -> SdkServer:
