@@ -56,7 +56,7 @@ def read_entries(person: Browser, event: dict[str, Any]) -> list[str]:
 
 
 def ask_agent(alice: Caller, event: dict[str, Any], bob: Caller, name: str, result: Any) -> Any:
-    """Ask bob, let him answer, and return the event as alice has claimed it again."""
+    """Ask a question that Bob answers, and return the event that Alice claims again."""
     asks.ask(alice, event, bob, name=name, payload={"text": f"About {name}?"})
     settle_next(bob, "ack", result=result)
     return alice.claim()[0]
