@@ -6,7 +6,7 @@ a transaction.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import Field
 from sqlalchemy.orm import Session
@@ -25,9 +25,13 @@ from blueprints.api_common.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel
 from restante.callbacks import callbacks
 from restante.callbacks.monitoring.attempts import list_attempts
-from restante.callbacks.registration.approval import MAX_REASON_LENGTH, apply_decision
+from restante.callbacks.registration.approval import (
+    MAX_REASON_LENGTH,
+    ApprovalTerms,
+    apply_decision,
+)
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
-from restante.models.callbacks import CallbackStatus
+from restante.models.callbacks import CallbackMode, CallbackStatus
 from restante.permissions.roles import Permission
 from restante_server.extensions import app_state
 
@@ -39,6 +43,25 @@ class CallbackDecisionRequest(RequestModel):
 
     reason: Annotated[ReasonText, Field(min_length=1, max_length=MAX_REASON_LENGTH)] = Field(
         description="The reason. It is recorded in the audit log, and the agent can read it."
+    )
+
+
+class ExpectedCallback(RequestModel):
+    """The fields of a callback that an approval covers, as the caller has read them."""
+
+    url: str
+    mode: Literal["notify", "deliver"]
+    projects: list[str] | None
+
+
+class CallbackApprovalRequest(CallbackDecisionRequest):
+    """The reason for activating a callback, and the state that the caller has reviewed."""
+
+    expected: ExpectedCallback | None = Field(
+        default=None,
+        description="The `url`, `mode` and `projects` that you reviewed. If the agent has changed "
+        "one of them since, the request fails with 409. Without this field, the request covers "
+        "the values that the callback has when it arrives.",
     )
 
 
@@ -97,6 +120,22 @@ def list_tenant_callback_attempts(
     return CallbackAttemptList.of(page)
 
 
+def _activate(
+    call: ApiRequest,
+    callback_id: str,
+    step: callbacks.CallbackTransition,
+    body: CallbackApprovalRequest,
+) -> TenantCallback:
+    terms = None
+    if (expected := body.expected) is not None:
+        projects = None if expected.projects is None else frozenset(expected.projects)
+        terms = ApprovalTerms(expected.url, CallbackMode(expected.mode), projects)
+    callback = app_state().challenger.activate(
+        call.admin, callback_id, step, reason=body.reason, expected=terms
+    )
+    return TenantCallback.of(callback)
+
+
 def _decision_endpoint(
     rule: str,
     summary: str,
@@ -125,12 +164,10 @@ def _decision_endpoint(
     status="active",
 )
 def approve_callback(
-    call: ApiRequest, callback_id: str, body: CallbackDecisionRequest
+    call: ApiRequest, callback_id: str, body: CallbackApprovalRequest
 ) -> TenantCallback:
     """Activate a callback that has passed its challenge."""
-    step = callbacks.CallbackTransition.APPROVE
-    callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
-    return TenantCallback.of(callback)
+    return _activate(call, callback_id, callbacks.CallbackTransition.APPROVE, body)
 
 
 @_decision_endpoint(
@@ -143,12 +180,10 @@ def approve_callback(
     status="active",
 )
 def resume_callback(
-    call: ApiRequest, callback_id: str, body: CallbackDecisionRequest
+    call: ApiRequest, callback_id: str, body: CallbackApprovalRequest
 ) -> TenantCallback:
     """Reactivate a suspended callback."""
-    step = callbacks.CallbackTransition.RESUME
-    callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
-    return TenantCallback.of(callback)
+    return _activate(call, callback_id, callbacks.CallbackTransition.RESUME, body)
 
 
 @_decision_endpoint(

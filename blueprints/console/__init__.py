@@ -19,6 +19,9 @@ from blueprints.console.common.cookies import FlashSessionInterface
 from blueprints.console.common.event_selection import FILTER_LABELS
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
+from blueprints.console.common.saved_forms import read_shown
+from blueprints.console.common.shown import encode_shown
+from blueprints.console.common.submissions import get_form_key
 from blueprints.console.tenant import audit
 from restante.inbox.events.error_text import summarize_error
 from restante.reporting.inboxes.reasons import REASON_TEXTS
@@ -54,6 +57,7 @@ def install(app: Flask) -> None:
         untrusted=filters.untrusted,
         markdown=render_markdown,
         highlight=filters.highlight,
+        untrusted_lines=filters.untrusted_lines,
         untrusted_block=filters.untrusted_block,
         error_summary=summarize_error,
         error_trace=filters.error_trace,
@@ -76,6 +80,9 @@ def install(app: Flask) -> None:
         datetime_field=filter_bar.format_datetime_field,
     )
     app.jinja_env.globals.update(
+        get_form_key=get_form_key,
+        encode_shown=encode_shown,
+        read_shown=read_shown,
         reason_texts=REASON_TEXTS,
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,

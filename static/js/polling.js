@@ -113,12 +113,15 @@
   htmx.on("htmx:beforeSwap", (event) => {
     if (isPoll(event)) event.detail.shouldSwap = false;
   });
-  // A form's response can replace the page's content.
+  // A form's response can replace the page's content, also with another page, which a poll must not undo.
   htmx.on("htmx:afterSwap", ({ target }) => {
-    if (target.id === "page") track(target);
+    if (target.id !== "page") return;
+    track(target);
+    isStopped = Boolean(target.querySelector("[data-other-page]"));
+    if (isStopped) showStatus("paused");
   });
   htmx.on("htmx:afterRequest", (event) => {
-    if (!isPoll(event)) return;
+    if (!isPoll(event) || isStopped) return;
     const { status } = event.detail.xhr;
     isStopped = status === 403; // Each denied request is written to the audit log.
     if (status !== 200) showFailure(describeFailure(event.detail.xhr));

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, flash, redirect, render_template, request, url_for
+from collections.abc import Mapping
+
+from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, forms, permission_required, render_form
+from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from restante.errors import ValidationFailed
 from restante.members import manage
@@ -25,7 +28,6 @@ RECOVERY_UNAVAILABLE = (
     "Recovery links are turned off, because this server uses an identity provider. Recover the "
     "account at the provider."
 )
-ALREADY_CREATED = "The link was already created. If you did not copy it, create another link."
 ROLE_DESCRIPTIONS = {
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
@@ -55,48 +57,52 @@ def new(session: Session) -> Response:
     sudo=SensitiveAction("Invite member", [Value("email", "Email"), _ROLE]),
 )
 def create(session: Session) -> ResponseReturnValue:
-    """Invite a member, and show the sign-in link only in this response."""
-    if member_id := forms.previous_result(session):
-        return _report_existing_link(member_id)
+    """Invite a member, and show the sign-in link once."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
         member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
         return _render_form(forms.FormError(errors=forms.field_errors(error)))
-    forms.save_result(session, member.public_id)
-    return _render_link(session, member, secret)
+    return _redirect_to_link(session, member, secret, "invitation")
 
 
 @blueprint.get("/members/<member_id>")
 @permission_required(Permission.MEMBERS_READ)
-def show(session: Session, member_id: str) -> Response:
-    """Show a member's permissions, sessions and approved device logins."""
+def show(session: Session, member_id: str) -> ResponseReturnValue:
+    """Show a member's permissions, sessions and logins, or the link that was just created."""
+    if (secret := take_secret(session)) is not None:
+        return _render_link(session, member_id, secret)
     return _render_member(session, member_id)
 
 
+def _show_role(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    member = manage.read_member(session, current_user.admin, ids["member_id"])
+    return {"Role": member.role.replace("_", " ").capitalize()}
+
+
 @blueprint.post("/members/<member_id>/invitation")
-@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Create new invitation link"))
+@permission_required(
+    Permission.MEMBERS_WRITE, sudo=SensitiveAction("Create new invitation link"), shows=_show_role
+)
 def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
     """Replace the invitation link of a member who has never signed in."""
     member, secret = manage.reinvite_member(session, current_user.admin, member_id)
-    return _render_link(session, member, secret)
+    return _redirect_to_link(session, member, secret, "invitation")
 
 
 @blueprint.post("/members/<member_id>/recovery")
-@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Create recovery link"))
+@permission_required(
+    Permission.MEMBERS_WRITE, sudo=SensitiveAction("Create recovery link"), shows=_show_role
+)
 def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValue:
-    """Create a recovery link, and show it only in this response."""
+    """Create a recovery link, and show it once."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
         return _render_member(session, member_id, forms.FormError(RECOVERY_UNAVAILABLE, status=409))
-    manage.read_member(session, current_user.admin, member_id)
-    if forms.previous_result(session) is not None:
-        return _report_existing_link(member_id)
     try:
         member, secret = manage.create_recovery_link(session, current_user.admin, member_id)
     except MemberDisabled as error:
         return _render_member(session, member_id, forms.FormError(error.detail, status=409))
-    forms.save_result(session, member_id)
-    return _render_link(session, member, secret, is_recovery=True)
+    return _redirect_to_link(session, member, secret, "recovery")
 
 
 @blueprint.post("/members/<member_id>/passkeys/revoke")
@@ -147,7 +153,9 @@ def revoke_logins(session: Session, member_id: str) -> Response:
 
 
 @blueprint.post("/members/<member_id>/enable")
-@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Enable member"))
+@permission_required(
+    Permission.MEMBERS_WRITE, sudo=SensitiveAction("Enable member"), shows=_show_role
+)
 def enable(session: Session, member_id: str) -> Response:
     """Enable a disabled member."""
     manage.enable_member(session, current_user.admin, member_id)
@@ -164,7 +172,6 @@ def end_sessions(session: Session, member_id: str) -> Response:
 
 @blueprint.post("/members/<member_id>/sessions/<session_id>/end")
 @permission_required(Permission.MEMBERS_DISABLE)
-@forms.submit_once
 def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     manage.end_member_session(session, current_user.admin, member_id, session_id)
@@ -177,9 +184,9 @@ def _describe_permissions(role: Role) -> list[str]:
     return [description.partition(" (a service ")[0] for description in descriptions]
 
 
-def _report_existing_link(member_id: str) -> Response:
-    flash(ALREADY_CREATED, "info")
-    return redirect(url_for(".show", member_id=member_id), 303)
+def _redirect_to_link(session: Session, member: Member, secret: str, kind: str) -> Response:
+    url = url_for(".show", member_id=member.public_id, new=kind)
+    return redirect_with_secret(session, url, secret)
 
 
 @blueprint.context_processor
@@ -198,13 +205,11 @@ def _render_form(error: forms.FormError | None = None) -> Response:
     )
 
 
-def _render_link(
-    session: Session, member: Member, secret: str, *, is_recovery: bool = False
-) -> str:
+def _render_link(session: Session, member_id: str, secret: str) -> str:
     return render_template(
         "console/access/member_link.html",
-        member=member,
-        is_recovery=is_recovery,
+        member=manage.read_member(session, current_user.admin, member_id),
+        is_recovery=request.args["new"] == "recovery",
         signs_in=accepts_method(session, LoginMethod.CONSOLE_LINK),
         url=app_state().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
     )

@@ -17,6 +17,7 @@ from blueprints.console.common.forms import FormError, check_reason, paging, rea
 from blueprints.console.common.lookups import load_live_client, load_names, load_slugs
 from blueprints.console.common.search_steps import search_paging
 from blueprints.console.common.sensitive_actions import REASON, SensitiveAction, Value
+from blueprints.console.common.shown import require_unchanged
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
 from restante.audit.entries import Action
@@ -27,7 +28,7 @@ from restante.models.accounts import Client, PrincipalKind
 from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes
-from restante.reporting.inboxes.grant_effects import describe_effects
+from restante.reporting.inboxes.grant_effects import describe_callback_changes, describe_effects
 
 blueprint = Blueprint("scopes", __name__)
 
@@ -131,6 +132,8 @@ def apply(session: Session) -> Response:
     client, added, removed = _read_changes(session)
     if message := check_reason(grants.MAX_REASON_LENGTH):
         return _render_preview(session, FormError(f"{message} Nothing was changed."))
+    if added:
+        require_unchanged(_show_callbacks(session, client, added, removed))
     admin, reason = current_user.admin, read_reason()
     try:
         grants.change_grants(
@@ -150,6 +153,16 @@ def apply(session: Session) -> Response:
     return redirect(_build_editor_url(client), 303)
 
 
+def _show_callbacks(
+    session: Session, client: Client, added: frozenset[Scope], removed: frozenset[Scope]
+) -> dict[str, str]:
+    before = grants.get_grants(session, client.id)
+    lines = describe_callback_changes(
+        session, client.tenant_id, client.id, before=before, after=before - removed | added
+    )
+    return {"Effect on callbacks": "\n".join(lines)}
+
+
 def _build_editor_url(client: Client) -> str:
     if client.kind is PrincipalKind.SERVICE:
         return url_for("console.services.show", service_id=client.public_id)
@@ -166,6 +179,7 @@ def _render_preview(session: Session, error: FormError | None = None) -> Respons
         client=client,
         editor_url=_build_editor_url(client),
         effects=describe_effects(session, tenant_id, client.id, before=before, after=after),
+        shown=_show_callbacks(session, client, added, removed),
         added=sorted(map(str, added)),
         removed=sorted(map(str, removed)),
         reason=request.form.get("audit_reason", "")[:MAX_ECHOED_LENGTH],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -11,7 +11,7 @@ from werkzeug import Response
 
 from blueprints.console.access.scope_editor import load_editor
 from blueprints.console.common import current_user, new_secrets, permission_required, render_form
-from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
+from blueprints.console.common.forms import FormError, field_errors, paging
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.onboarding.snippets import format_environment
 from restante.accounts.clients import list_clients, read_client
@@ -79,7 +79,6 @@ def new(session: Session) -> Response:
         "Create service", [Value("name", "Name"), Value("grant", "Scopes", default="None")]
     ),
 )
-@submit_once
 def create(session: Session) -> Response:
     """Create a service, and show its secret once."""
     name, scopes = request.form.get("name", "").strip(), request.form.getlist("grant")
@@ -107,12 +106,17 @@ def show(session: Session, service_id: str) -> ResponseReturnValue:
     )
 
 
+def _show_scopes(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    service = read_client(session, current_user.admin, SERVICE, ids["service_id"])
+    return {"Scopes": "\n".join(sorted(map(str, get_grants(session, service.id)))) or "None"}
+
+
 @blueprint.post("/services/<service_id>/credentials")
 @permission_required(
     Permission.CREDENTIALS_WRITE,
     sudo=SensitiveAction("Create client secret"),
+    shows=_show_scopes,
 )
-@submit_once
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
     url = url_for(".show", service_id=service_id, new="secret")
@@ -139,7 +143,7 @@ def disable(session: Session, service_id: str) -> Response:
 
 
 @blueprint.post("/services/<service_id>/enable")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE, shows=_show_scopes, draft_label="Enable service")
 def enable(session: Session, service_id: str) -> Response:
     """Enable a disabled service."""
     return _change_status(session, service_id, ClientStatus.ACTIVE)

@@ -22,15 +22,17 @@ from blueprints.console.common.lookups import load_names
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.responses import render_form_error
 from blueprints.console.common.sensitive_actions import REASON, SensitiveAction
+from blueprints.console.common.shown import require_unchanged
 from restante import errors
 from restante.audit.listing import list_entries
+from restante.callbacks.access import list_callback_projects, load_active_agents
 from restante.callbacks.callbacks import CallbackTransition, list_for_review, read_callback
 from restante.callbacks.monitoring.attempts import list_attempts
-from restante.callbacks.monitoring.diagnostics import read_attempt
 from restante.callbacks.monitoring.health import Health, load_health
 from restante.callbacks.monitoring.manual import PreparedTest, prepare_test, retry_now, send_test
 from restante.callbacks.registration.approval import (
     MAX_REASON_LENGTH,
+    ApprovalTerms,
     apply_decision,
     find_overlapping_callback,
 )
@@ -144,6 +146,7 @@ def _render_callback(
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,
+        terms=_describe_terms(session, callback),
         reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH] if error else "",
     )
 
@@ -173,11 +176,27 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
 
 def _name_callback(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
     callback = read_callback(session, current_user.admin, ids["callback_id"])
+    return {"Agent": callback.agent.name, "URL": callback_origin(callback) + masked_path(callback)}
+
+
+def _show_terms(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    return _describe_terms(session, read_callback(session, current_user.admin, ids["callback_id"]))
+
+
+def _describe_terms(session: Session, callback: Callback) -> dict[str, str]:
+    """Return what an approval covers. Without a list of projects, the agent's scopes decide them."""
+    if callback.projects is None:
+        agent = load_active_agents(session, [callback.agent_id]).get(callback.agent_id)
+        granted = sorted(project.slug for project in list_callback_projects(agent, callback))
+        projects = f"All granted projects: {', '.join(granted) or 'none yet'}"
+    else:
+        projects = ", ".join(sorted(callback.projects))
     delivers_events = callback.mode is CallbackMode.DELIVER
     return {
         "Agent": callback.agent.name,
-        "URL": callback_origin(callback) + masked_path(callback),
+        "URL": callback.url,
         "Receives": "Events with their payloads" if delivers_events else "Notifications only",
+        "Projects": projects,
     }
 
 
@@ -185,7 +204,8 @@ def _name_callback(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo=SensitiveAction("Approve callback", [REASON], targets=_name_callback),
+    sudo=SensitiveAction("Approve callback", [REASON]),
+    shows=_show_terms,
 )
 def approve(callback_id: str) -> Response:
     """Check the callback's URL again, and approve it."""
@@ -196,7 +216,8 @@ def approve(callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo=SensitiveAction("Resume callback", [REASON], targets=_name_callback),
+    sudo=SensitiveAction("Resume callback", [REASON]),
+    shows=_show_terms,
 )
 def resume(callback_id: str) -> Response:
     """Resume a suspended callback. It also gets a new challenge."""
@@ -223,38 +244,20 @@ def send_test_delivery(callback_id: str) -> Response:
     """Send a signed test request to an approved callback, and show the result."""
     admin, state = current_user.admin, app_state()
 
-    def prepare(session: Session) -> PreparedTest | Response:
-        if (sent_id := forms.previous_result(session)) is not None:
-            return _redirect_to_earlier_test(session, callback_id, sent_id)
-        test = prepare_test(
+    def prepare(session: Session) -> PreparedTest:
+        return prepare_test(
             session, admin, callback_id, state.webhook_keys, state.challenger.secrets
         )
-        forms.save_result(session, test.message.message_id)
-        return test
 
     try:
         with state.challenger.acquire_slot(admin.tenant_id):
             test = run_transaction(prepare)
-            if not isinstance(test, PreparedTest):
-                return test
             send_test(state.database, state.challenger.egress, test)
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
     return redirect(
         url_for("console.callback_attempts.show", attempt_id=test.message.message_id), 303
     )
-
-
-def _redirect_to_earlier_test(session: Session, callback_id: str, attempt_id: str) -> Response:
-    """Handle a form that was submitted twice. The first request may still be waiting."""
-    try:
-        read_attempt(session, current_user.admin, attempt_id)
-    except errors.NotFound:
-        flash(
-            "The test delivery is in progress. Its result appears under Delivery attempts.", "info"
-        )
-        return redirect(url_for(".show", callback_id=callback_id), 303)
-    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id), 303)
 
 
 @blueprint.post("/callbacks/<callback_id>/retry")
@@ -291,7 +294,6 @@ def suspend(session: Session, callback_id: str) -> Response:
     Permission.CALLBACKS_WRITE,
     sudo=SensitiveAction("Rotate callback secret", targets=_name_callback),
 )
-@forms.submit_once
 def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one once."""
     url = url_for(".show", callback_id=callback_id, new="secret")
@@ -314,9 +316,17 @@ def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Res
 
 def _activate(callback_id: str, step: CallbackTransition) -> Response:
     admin, reason = current_user.admin, forms.read_reason()
+
+    def read_terms(session: Session) -> ApprovalTerms:
+        # The agent may have changed the callback since the guard's transaction.
+        callback = read_callback(session, admin, callback_id)
+        require_unchanged(_describe_terms(session, callback))
+        return ApprovalTerms.of(callback)
+
+    terms, activate = run_transaction(read_terms), app_state().challenger.activate
     return _run_outbound(
         callback_id,
-        lambda: app_state().challenger.activate(admin, callback_id, step, reason=reason),
+        lambda: activate(admin, callback_id, step, reason=reason, expected=terms),
     )
 
 

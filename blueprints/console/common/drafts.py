@@ -1,12 +1,14 @@
 """Form input that is saved on the server between requests, so that it never appears in a URL.
 
 The guard saves a form only if all of its fields are listed, either in this module or by its
-`SensitiveAction`. Never list a field that can hold a secret.
+`SensitiveAction`. Never list a field that can hold a secret, unless it is in `_ENCRYPTED_FIELDS`.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from dataclasses import replace
 from urllib.parse import urlencode
 
 import orjson
@@ -18,7 +20,9 @@ from blueprints.console.common.edit_form import FINGERPRINT_PREFIX
 from blueprints.console.common.responses import referring_page
 from blueprints.console.common.return_link import BACK_FIELD, find_return_url
 from blueprints.console.common.sensitive_actions import SensitiveAction
+from blueprints.console.common.shown import SHOWN_FIELD
 from blueprints.console.common.user import current_user
+from restante.crypto import DecryptionFailed, Encryptor
 from restante.members.drafts import (
     MAX_ACTION_LENGTH,
     MAX_DRAFT_BYTES,
@@ -28,6 +32,8 @@ from restante.members.drafts import (
 )
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
+from restante.tokens import decode_base64url, encode_base64url
+from restante_server.extensions import app_state
 
 DRAFT_FIELD = "draft"
 QUERY_FIELD = "?"
@@ -63,11 +69,14 @@ _SAVABLE_FIELDS = INPUT_FIELDS | {
     *("form_key", "client", "copy_of", "decision", "lease"),
     *("project", "force", "on_quarantine"),
     *("keep_payload_seconds_unit", "require_signatures", "protocol_mcp", "protocol_a2a"),
+    *(SHOWN_FIELD, "edited", "preview"),
     *("event", "counted", "sender", "status", "since", "until"),
 }
 """The input fields, and the hidden fields and choices that accompany them."""
 _OMITTED_FIELDS = ("csrf", "step")
 """Without `step`, an amended payload is previewed again."""
+_ENCRYPTED_FIELDS = ("user_code", SHOWN_FIELD)
+"""A device's code is stored nowhere else, and a callback's URL can contain a token."""
 _BULK_DRAFT = "/quarantine"
 """The `action` that marks a draft as the input of a bulk form."""
 _BULK_FIELDS = frozenset({"audit_reason", "rollout", "force"})
@@ -114,7 +123,32 @@ def save_sensitive_form(
 def _save_if_it_fits(session: Session, owner: SignedIn | Member, draft: Draft) -> str | None:
     if len(draft.action) > MAX_ACTION_LENGTH or len(orjson.dumps(draft.fields)) > MAX_DRAFT_BYTES:
         return None
-    return save_draft(session, owner, draft)
+    return save_draft(session, owner, _convert_fields(draft, _encrypt))
+
+
+def decrypt_fields(draft: Draft) -> Draft:
+    """Return a saved form as it was submitted. A field is empty if the secret key has been replaced."""
+    return _convert_fields(draft, _decrypt)
+
+
+def _convert_fields(draft: Draft, convert: Callable[[Encryptor, str], str]) -> Draft:
+    encryptor = Encryptor(app_state().settings.secret_keys, "saved forms")
+    fields = (
+        (name, convert(encryptor, text) if name in _ENCRYPTED_FIELDS else text)
+        for name, text in draft.fields
+    )
+    return replace(draft, fields=tuple(fields))
+
+
+def _encrypt(encryptor: Encryptor, text: str) -> str:
+    return encode_base64url(encryptor.encrypt(text.encode(), ""))
+
+
+def _decrypt(encryptor: Encryptor, text: str) -> str:
+    try:
+        return encryptor.decrypt(decode_base64url(text), "").decode()
+    except DecryptionFailed:
+        return ""
 
 
 def save_bulk_form(session: Session, **extra: str) -> str:

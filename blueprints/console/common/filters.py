@@ -74,6 +74,15 @@ def untrusted(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
     return Markup("<bdi>{}</bdi>").format(escape(escape_invisible(truncated)))
 
 
+def untrusted_lines(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
+    """Return text as `untrusted` does, but with its line breaks. Use it for text such as a reason."""
+    if not text:
+        return untrusted(text)
+    truncated = f"{text[:max_length]}…" if len(text) > max_length else text
+    lines = untrusted_block(truncated).split("\n")
+    return Markup("<br>").join(Markup("<bdi>{}</bdi>").format(line) for line in lines)
+
+
 def highlight(text: str, wanted: str) -> Markup:
     """Escape text as `untrusted` does, in full, and mark the first match of `wanted` in any case."""
     text, wanted = escape_invisible(text), escape_invisible(wanted)

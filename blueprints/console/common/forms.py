@@ -1,28 +1,22 @@
-"""Form helpers: field errors, double submissions, reasons, filters and dates."""
+"""Form helpers: field errors, reasons, filters and dates."""
 
 from __future__ import annotations
 
-import hashlib
 import re
-import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from functools import wraps
-from typing import ParamSpec, TypeVar
+from typing import TypeVar
 
-from flask import redirect, request
-from sqlalchemy.orm import Session
-from werkzeug import Response
+from flask import request
 
 from blueprints.api_common.fields import Paging
 from blueprints.console.common.filters import full_stop
 from blueprints.console.common.user import current_user
-from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
-from restante.inbox.publishing.idempotency import lock_value, store_result
+from restante.errors import RestanteError, ValidationFailed
 from restante.times import YEARS, parse_time
-from restante_server.extensions import db
 
+CSRF_FIELD = "csrf"
 FORM_KEY_FIELD = "form_key"
 SAVED_FORM_FIELD = "saved_form"
 MAX_REASON_LENGTH = 2_000
@@ -31,7 +25,6 @@ INVALID_CHOICE = "This value is not one of the available options"
 INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
 
 
-P = ParamSpec("P")
 _State = TypeVar("_State", bound=str)
 
 
@@ -76,62 +69,6 @@ def field_errors(error: ValidationFailed) -> dict[str, str]:
         field = str(item["pointer"]).strip("/").partition("/")[0]
         errors.setdefault(field, str(item["detail"]))
     return errors
-
-
-def new_form_key() -> str:
-    """Return an idempotency key for a form, so that submitting it twice has no second effect."""
-    return secrets.token_urlsafe(16)
-
-
-def submit_once(action: Callable[P, Response]) -> Callable[P, Response]:
-    """Decorate an action, so that a repeated form only leads to where the first one redirected.
-
-    The form needs a `form_key` field. A form that was shown again with an error can be resubmitted.
-    """
-
-    @wraps(action)
-    def run_once(*args: P.args, **kwargs: P.kwargs) -> Response:
-        if url := previous_result(db.session()):
-            return redirect(url, 303)
-        response = action(*args, **kwargs)
-        save_result(db.session(), response.location)
-        return response
-
-    return run_once
-
-
-def save_result(session: Session, result: str | None) -> None:
-    """Record the result of this form for `previous_result`, unless it has none."""
-    if result and (key := _form_key()):
-        store_result(session, current_user.member, key, [result, _hash_form()])
-
-
-def previous_result(session: Session) -> str | None:
-    """Return the result of an earlier submission of this form, after waiting for one that is running.
-
-    Raises:
-        IdempotencyKeyReused: The earlier submission had different fields.
-
-    """
-    if not (key := _form_key()) or not (stored := lock_value(session, current_user.member, key)):
-        return None
-    result, form_hash = stored
-    if form_hash != _hash_form():
-        raise IdempotencyKeyReused
-    return str(result)
-
-
-def _hash_form() -> str:
-    """Hash the form's fields, except those that can differ between submissions of one form."""
-    ignored = (FORM_KEY_FIELD, SAVED_FORM_FIELD, "csrf")
-    fields = sorted(item for item in request.form.items(multi=True) if item[0] not in ignored)
-    encoded = repr(fields).encode("utf-8", "surrogatepass")
-    return hashlib.sha256(encoded).hexdigest()
-
-
-def _form_key() -> str:
-    key = request.form.get(FORM_KEY_FIELD, "")
-    return key and f"{request.path} {key}"  # The forms of a page share one key.
 
 
 def read_typed_reason() -> str:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from urllib.parse import urlsplit
 
 import flask_login
-from flask import redirect, request, url_for
+from flask import flash, redirect, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -20,8 +20,11 @@ from blueprints.api_common.auth import requires, signed_in
 from blueprints.api_common.call import read_form
 from blueprints.console.common import drafts, responses, saved_forms
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
+from blueprints.console.common.forms import CSRF_FIELD
 from blueprints.console.common.search_steps import is_search_step
 from blueprints.console.common.sensitive_actions import SensitiveAction
+from blueprints.console.common.shown import DetailsChanged, Shows
+from blueprints.console.common.submissions import Submission, run_when_finished
 from blueprints.console.common.user import current_user, reload_user
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
@@ -39,7 +42,6 @@ from restante_server.extensions import (
 
 View = Callable[..., ResponseReturnValue]
 
-CSRF_FIELD = "csrf"
 MAX_FORM_BYTES = 16 * 1024
 _SAFE_METHODS = ("GET", "HEAD")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
@@ -62,7 +64,10 @@ def permission_required(
     permission: roles.Permission | None,
     *,
     sudo: SensitiveAction | None = None,
+    shows: Shows | None = None,
     draft_label: str = drafts.DEFAULT_LABEL,
+    resume: View | None = None,
+    is_repeatable: bool = False,
     own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
 ) -> Callable[[View], View]:
@@ -72,14 +77,18 @@ def permission_required(
     same transaction, and again if the transaction is retried. An exception, including `abort`, rolls
     the transaction back. `PermissionDenied` is then written to the audit log, and `SudoRequired`
     leads to re-authentication. In that case, or if the session has expired, the form's input is
-    saved and resumed as `saved_forms` describes.
+    saved and resumed as `saved_forms` describes. A form that is submitted twice runs the view once.
 
     Args:
         permission: The permission that the member's role must include. Some permissions also
             require sudo mode, which is a recent re-authentication.
         sudo: Require sudo mode, and describe the action on the page that asks for it. Every form
             that can require sudo mode needs this.
+        shows: Returns the values that decide what the form grants or destroys. The view runs only
+            if its page showed the same values. See `shown`.
         draft_label: For any other form, the text of the button that submits it after a sign-in.
+        resume: Renders the form's own page after a sign-in, with the saved input as `request.form`.
+        is_repeatable: The form only reads, so the view runs for every submission.
         own_transactions: The view makes an outbound request or a long computation, which no
             transaction may wait for. It runs after the transaction, and receives no database session.
         max_bytes: The size limit of the form.
@@ -89,14 +98,15 @@ def permission_required(
         permission is not None and roles.RULES[permission].requires_sudo
     )
 
+    form = saved_forms.SavedForm(draft_label if sudo is None else sudo.label, sudo, shows, resume)
+
     def decorate(view: View) -> View:
         def authorize(session: Session, path: dict[str, str]) -> ResponseReturnValue | None:
             if permission is not None and not current_user.can(permission):
                 raise roles.permission_error(permission)
             if needs_sudo and not current_user.in_sudo_mode:
                 raise roles.SudoRequired
-            if sudo is not None:
-                saved_forms.restore_confirmed_form(session)
+            saved_forms.check_submitted_form(session, form, path)
             return None if own_transactions else view(session, **path)
 
         protected = flask_login.login_required(authorize)
@@ -104,8 +114,14 @@ def permission_required(
         @functools.wraps(view)
         def guarded(**path: str) -> ResponseReturnValue:
             try:
-                response = _run_request(protected, path, max_bytes=max_bytes)
-                return view(**path) if response is None else response
+                return _run_request(
+                    functools.partial(protected, path=path),
+                    functools.partial(view, **path),
+                    max_bytes=max_bytes,
+                    is_repeatable=is_repeatable,
+                )
+            except DetailsChanged as error:
+                return run_transaction(functools.partial(saved_forms.render_changes, error=error))
             except (roles.PermissionDenied, CsrfFailed) as error:
                 if current_user.is_authenticated:
                     run_transaction(functools.partial(_record_denial, error=error))
@@ -118,7 +134,6 @@ def permission_required(
             finally:
                 flask_login.logout_user()
 
-        form = saved_forms.SavedForm(draft_label if sudo is None else sudo.label, sudo)
         setattr(guarded, saved_forms.VIEW_ATTRIBUTE, form)
         return requires(signed_in(permission))(guarded)
 
@@ -177,12 +192,16 @@ def is_same_origin() -> bool:
 
 
 def _run_request(
-    view: Callable[[Session, dict[str, str]], ResponseReturnValue | None],
-    path: dict[str, str],
+    view: Callable[[Session], ResponseReturnValue | None],
+    rest: Callable[[], ResponseReturnValue],
     *,
     max_bytes: int | BodyLimit,
-) -> ResponseReturnValue | None:
-    """Check the host and the CSRF token, then load the user and run the view in one transaction."""
+    is_repeatable: bool,
+) -> ResponseReturnValue:
+    """Check the host and the CSRF token, then load the user and run `view` in one transaction.
+
+    If that returns None, `rest` runs after the transaction.
+    """
     check_host()
     token = read_cookie(SESSION_COOKIE)
     admit_remembered(f"session {token}")
@@ -191,14 +210,23 @@ def _run_request(
         if csrf_ok:
             return _redirect_to_sign_in()
         raise SignedOut if is_same_origin() else CsrfFailed
+    submission = Submission(is_repeatable=is_repeatable)
 
     def work(session: Session) -> ResponseReturnValue | None:
+        # The first submission may have replaced the cookie, so a repeat needs no live session.
+        if csrf_ok and (earlier := submission.begin(session)) is not None:
+            return earlier
         reload_user(extend_session=not is_background_request())
         if not csrf_ok:
             raise CsrfFailed
-        return view(session, path)
+        if (response := view(session)) is None:
+            submission.keep_running(session)
+        else:
+            submission.finish(session, response if current_user.is_authenticated else None)
+        return response
 
-    return run_transaction(work)
+    response = run_when_finished(work)
+    return submission.finish_after(rest) if response is None else response
 
 
 def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM_BYTES) -> bool:
@@ -219,6 +247,8 @@ def _handle_invalid_session() -> Response:
     session = db.session()
     member = find_timed_out_member(session, read_cookie(SESSION_COOKIE) or "")
     next_url = None if member is None else _save_interrupted_form(session, member)
+    if next_url is None and request.method == "POST":
+        flash("Your form was not submitted, because your session had ended.", "info")
     return _redirect_to_sign_in(next_url)
 
 

@@ -12,8 +12,7 @@ from werkzeug import Response
 
 from blueprints.api_common.call import request_id
 from blueprints.console.common import cookies, responses
-from blueprints.console.common.forms import new_form_key
-from blueprints.console.common.guard import login_required
+from blueprints.console.common.guard import permission_required
 from blueprints.console.common.return_link import find_return_url
 from blueprints.console.common.search_steps import is_search_step
 from blueprints.console.common.user import current_user, is_local_demo
@@ -122,7 +121,6 @@ def build_template_context() -> dict[str, Any]:
         **context,
         **(_load_layout(db.session()) if db.session().in_transaction() else {}),
         "csrf": cookies.csrf_token(cookies.read_cookie(cookies.SESSION_COOKIE) or ""),
-        "form_key": new_form_key(),
         **_build_navigation(),
         "section": _SECTIONS.get(name, name),
         "current_url": current_url,
@@ -197,7 +195,7 @@ def load_badges(session: Session) -> dict[str, Any]:
 
 
 @blueprint.post("/theme")
-@login_required
+@permission_required(None, is_repeatable=True)
 def set_theme(session: Session) -> Response:
     """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
     back = responses.safe_next_url(request.form.get("next"), max_length=responses.MAX_URL_LENGTH)

@@ -8,24 +8,46 @@ exactly what the page showed, and at most once. No GET request completes an acti
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from urllib.parse import quote
 
-from flask import current_app, request
+from flask import current_app, render_template, request
+from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import ImmutableMultiDict, MultiDict
 
 from blueprints.api_common.auth import find_access
 from blueprints.console.common import drafts
-from blueprints.console.common.forms import SAVED_FORM_FIELD, InvalidInput
-from blueprints.console.common.responses import match_rule
+from blueprints.console.common.forms import (
+    CSRF_FIELD,
+    FORM_KEY_FIELD,
+    SAVED_FORM_FIELD,
+    InvalidInput,
+)
+from blueprints.console.common.responses import (
+    MAX_URL_LENGTH,
+    match_rule,
+    nearest_page,
+    requested_url,
+)
 from blueprints.console.common.sensitive_actions import Description, SensitiveAction
+from blueprints.console.common.shown import (
+    SHOWN_FIELD,
+    DetailsChanged,
+    ShownValues,
+    Shows,
+    list_differences,
+    require_unchanged,
+)
 from blueprints.console.common.user import current_user
 from restante.errors import NotFound
 from restante.members.drafts import Draft, delete_draft, read_draft
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
+from restante.models.types import not_null
 from restante.permissions.roles import permission_error
+from restante_server.extensions import db
 
 VIEW_ATTRIBUTE = "restante_saved_form"
 """The attribute of a guarded view that holds its `SavedForm`."""
@@ -42,10 +64,13 @@ class SavedForm:
     Attributes:
         label: The text of the button that finally submits the form.
         sensitive_action: The description of the action, if it can require sudo mode.
+        shows, resume: See `permission_required`.
     """
 
     label: str
     sensitive_action: SensitiveAction | None
+    shows: Shows | None
+    resume: Callable[..., ResponseReturnValue] | None
 
 
 def find_saved_form(path: str) -> SavedForm | None:
@@ -77,26 +102,71 @@ def load_draft(session: Session, draft_id: str) -> Draft:
     draft = read_draft(session, current_user, draft_id)
     if draft is None or find_saved_form(draft.action) is None:
         raise DraftNotFound
-    return draft
+    return drafts.decrypt_fields(draft)
 
 
 def describe_action(session: Session, path: str, draft: Draft | None = None) -> Description | None:
-    """Describe the sensitive action at `path`, with the values of `draft`. Return None for others.
+    """Describe the sensitive action at `path`, with the values of `draft`. Return None for others."""
+    if (action := find_sensitive_action(path)) is None:
+        return None
+    fields = None if draft is None else _read_fields(draft)
+    # An earlier version may have saved fields that the action does not show.
+    if fields is not None and not action.can_save(fields):
+        raise DraftNotFound
+    return describe_form(session, path, fields)
+
+
+def describe_form(session: Session, path: str, fields: MultiDict[str, str] | None) -> Description:
+    """Describe what the form that posts to `path` affects, with those fields that its action declares.
 
     Raises:
         PermissionDenied: The member's role does not allow the action.
         NotFound: The action's target does not exist.
     """
-    if (action := find_sensitive_action(path)) is None:
+    form, variables = _match_allowed_form(path)
+    action = form.sensitive_action or SensitiveAction(form.label)
+    shown = form.shows(session, variables) if form.shows else {}
+    return action.describe(session, variables, shown, fields)
+
+
+def resume_on_own_page(session: Session, draft: Draft) -> ResponseReturnValue | None:
+    """Render a saved form on its own page, or return None if its view cannot do that."""
+    form, variables = _match_allowed_form(draft.action)
+    if form.resume is None:
         return None
+    request.form = ImmutableMultiDict(_read_fields(draft))
+    return form.resume(session, **variables)
+
+
+def _match_allowed_form(path: str) -> tuple[SavedForm, Mapping[str, str]]:
+    """Return the form that posts to `path` and the URL's variables, or raise PermissionDenied."""
     endpoint, variables = current_app.url_map.bind("").match(path, method="POST")
-    access = find_access(current_app.view_functions[endpoint])
+    view = current_app.view_functions[endpoint]
+    access = find_access(view)
     if access and access.permission and not current_user.can(access.permission):
         raise permission_error(access.permission)
-    # An earlier version may have saved fields that the action does not show.
-    if draft is not None and not action.can_save(_read_fields(draft)):
-        raise DraftNotFound
-    return action.describe(session, variables, None if draft is None else _read_fields(draft))
+    return getattr(view, VIEW_ATTRIBUTE), variables
+
+
+def read_shown(endpoint: str) -> ShownValues:
+    """Return the current values of an endpoint's form, for a page whose URL has the same variables."""
+    form: SavedForm = getattr(current_app.view_functions[endpoint], VIEW_ATTRIBUTE)
+    return not_null(form.shows)(db.session(), request.view_args or {})
+
+
+def render_changes(session: Session, error: DetailsChanged) -> ResponseReturnValue:
+    """Show how the values of the submitted form have changed, and offer it again with its input."""
+    replaced = (CSRF_FIELD, FORM_KEY_FIELD, SAVED_FORM_FIELD, SHOWN_FIELD)
+    page = render_template(
+        "console/changed.html",
+        action=requested_url(),
+        current=error.current,
+        differences=list_differences(error.current),
+        description=describe_form(session, request.path, request.form),
+        fields=[field for field in request.form.items(multi=True) if field[0] not in replaced],
+        back_url=nearest_page(max_length=MAX_URL_LENGTH),
+    )
+    return page, 409
 
 
 def build_action_url(draft: Draft) -> str:
@@ -116,28 +186,39 @@ def read_confirmed_id() -> str:
     return request.form.get(SAVED_FORM_FIELD, "").partition(".")[0]
 
 
-def restore_confirmed_form(session: Session) -> None:
-    """If the request confirms a draft, delete the draft and make its fields the request's form.
+def check_submitted_form(session: Session, form: SavedForm, variables: Mapping[str, str]) -> None:
+    """Restore the draft that the request confirms, if any, and check what the member has seen.
 
     Raises:
         DraftNotFound: The draft is gone, or is for another URL.
-        InvalidInput: The action's description has changed since the member saw it.
+        DetailsChanged: The form's page showed other values.
+        InvalidInput: The page that confirmed the draft showed another description.
     """
-    if request.method != "POST" or not (draft_id := read_confirmed_id()):
+    if request.method != "POST":
         return
-    draft, confirmation = load_draft(session, draft_id), request.form[SAVED_FORM_FIELD]
-    description = describe_action(session, draft.action, draft)
-    if draft.action != request.path or description is None or not delete_draft(session, draft_id):
-        raise DraftNotFound
-    if confirmation != format_confirmation(draft_id, description):
+    is_confirmation = form.sensitive_action is not None and read_confirmed_id()
+    is_as_described = _restore_confirmed_form(session) if is_confirmation else True
+    if form.shows is not None:
+        require_unchanged(form.shows(session, variables))
+    if not is_as_described:
         raise InvalidInput(
             "The details of this action changed after you saw them. Nothing was changed. "
             "Go back, and review them again.",
             title="The details have changed",
         )
+
+
+def _restore_confirmed_form(session: Session) -> bool:
+    """Delete the draft and make its fields the request's form. Return whether its description holds."""
+    draft_id, confirmation = read_confirmed_id(), request.form[SAVED_FORM_FIELD]
+    draft = load_draft(session, draft_id)
+    description = describe_action(session, draft.action, draft)
+    if draft.action != request.path or description is None or not delete_draft(session, draft_id):
+        raise DraftNotFound
     fields = _read_fields(draft)
     fields[SAVED_FORM_FIELD] = confirmation  # The transaction may be retried.
     request.form = ImmutableMultiDict(fields)
+    return confirmation == format_confirmation(draft_id, description)
 
 
 def _read_fields(draft: Draft) -> MultiDict[str, str]:

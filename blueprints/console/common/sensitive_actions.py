@@ -18,6 +18,7 @@ from werkzeug.datastructures import MultiDict
 from blueprints.console.common.edit_form import FINGERPRINT_PREFIX
 from blueprints.console.common.forms import FORM_KEY_FIELD
 from blueprints.console.common.lookups import load_names
+from blueprints.console.common.shown import SHOWN_FIELD, ShownValues
 from restante.errors import NotFound
 
 _TARGET_LABELS = {
@@ -30,7 +31,9 @@ _TARGET_LABELS = {
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A form field that the confirmation page shows. Never declare a field that can hold a secret.
+    """A form field that the confirmation page shows.
+
+    Never declare a field that can hold a secret, unless `drafts` encrypts it.
 
     Attributes:
         name: The field's name in the form.
@@ -51,7 +54,7 @@ class Value:
 
     def format(self, form: MultiDict[str, str]) -> str:
         """Return all submitted values, one on each line."""
-        texts = [text for text in form.getlist(self.name) if text.strip()]
+        texts = [text.replace("\r\n", "\n") for text in form.getlist(self.name) if text.strip()]
         if self.choices is not None:
             texts = [self.choices.get(text, f"Invalid value: {text}") for text in texts]
         # In a form that edits settings, an empty field clears its setting.
@@ -110,15 +113,19 @@ class SensitiveAction:
         """Return whether a form with these fields may be saved."""
         shown = {value.name for value in self.values}
         fingerprints = {FINGERPRINT_PREFIX + name for name in shown}
-        declared = {*shown, *fingerprints, *self.hidden, FORM_KEY_FIELD}
+        declared = {*shown, *fingerprints, *self.hidden, FORM_KEY_FIELD, SHOWN_FIELD}
         return self.confidential is None and declared.issuperset(names)
 
     def describe(
-        self, session: Session, variables: Mapping[str, str], form: MultiDict[str, str] | None
+        self,
+        session: Session,
+        variables: Mapping[str, str],
+        shown: ShownValues,
+        form: MultiDict[str, str] | None,
     ) -> Description:
-        """Describe the targets, and the values of `form` if there is one. Raises NotFound."""
-        if form is None:
-            return Description(self.label, self.targets(session, variables))
-        details = self.targets(session, {**form.to_dict(), **variables})
-        details |= {value.label: text for value in self.values if (text := value.format(form))}
+        """Describe the targets, their `shown` values and those of `form`, if any. Raises NotFound."""
+        ids = variables if form is None else {**form.to_dict(), **variables}
+        details = {**self.targets(session, ids), **shown}
+        if form is not None:
+            details |= {value.label: text for value in self.values if (text := value.format(form))}
         return Description(self.label, details)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -235,8 +236,19 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
     return _render_removal(session, agent_id)
 
 
+def _show_use(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    """Say whether the agent is in use. The counts of a busy one would never stay the same."""
+    inbox = load_inbox(session, ids["agent_id"])
+    waiting = (Status.PENDING, Status.SCHEDULED, Status.CLAIMED)
+    has_events = any(inbox.counts[status] for status in waiting)
+    return {
+        "Status": inbox.agent.status,
+        "Events to cancel": "One or more" if has_events else "None",
+    }
+
+
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Permission.AGENTS_WRITE, draft_label="Remove agent")
+@permission_required(Permission.AGENTS_WRITE, shows=_show_use, draft_label="Remove agent")
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason and the typed name."""
     agent = load_inbox(session, agent_id).agent

@@ -5,7 +5,7 @@ A parameter that the job cannot apply is an error. Ignoring it would cancel more
 
 from __future__ import annotations
 
-from flask import Blueprint, request, url_for
+from flask import Blueprint, flash, request, url_for
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -16,7 +16,8 @@ from blueprints.console.common.event_selection import (
     without_blanks,
 )
 from blueprints.console.common.lookups import load_names
-from blueprints.console.quarantine.jobs import start_job_once
+from blueprints.console.common.shown import SHOWN_FIELD, list_differences
+from blueprints.console.quarantine.jobs import start_job
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest
 from restante.bulk.waiting_events import select_waiting
@@ -35,38 +36,54 @@ blueprint = Blueprint("bulk_cancel", __name__)
 MAX_LISTED_INBOXES = 10
 _EDITED_FIELD = "edited"
 """Marks the page's own filter form, in which a blank field means "Any"."""
+_PREVIEW_FIELD = "preview"
+_FILTER_CHANGED = (
+    "You changed the filter after the dry run, so nothing was cancelled. Review the new count."
+)
 
 
 @blueprint.get("/events/cancel")
 @permission_required(Permission.EVENTS_CANCEL, own_transactions=True)
 def confirm() -> Response:
     """Show a dry run for the selected events, or for the filter."""
-    args = without_blanks(request.args) if _EDITED_FIELD in request.args else request.args
-    return _render_form(_read_selection(args))
+    return _render_form(_read_selection(request.args))
 
 
 @blueprint.post("/events/cancel")
 @permission_required(Permission.EVENTS_CANCEL, draft_label="Cancel events", own_transactions=True)
 def start() -> Response:
-    """Start the job. Events that were published after the dry run are not cancelled."""
-    selection = _read_selection(request.form)
+    """Start the job, if the dry run was for the filter on the screen. Otherwise, repeat the dry run.
+
+    Events that were published after the dry run are not cancelled.
+    """
+    form = request.form.copy()
+    if _PREVIEW_FIELD in form:
+        form.poplist("counted")
+    selection = _read_selection(form)
     if not (selection.fields or selection.events or selection.errors):
         selection = selection.with_errors({"filter": "Enter at least one filter"})
-    if selection.errors:
+    if selection.errors or _PREVIEW_FIELD in form:
         return _render_form(selection)
+    if list_differences(dict(selection.chips())):
+        return _render_form(selection, forms.FormError(_FILTER_CHANGED, status=409))
     if message := forms.check_reason():
         return _render_form(selection, forms.FormError(errors={"audit_reason": message}))
     try:
         job_request = _build_request(selection, forms.read_reason())
     except InvalidFilter as invalid:
         return _render_form(selection.with_errors(invalid.problems))
-    return run_transaction(lambda session: start_job_once(session, job_request))
+    response = run_transaction(lambda session: start_job(session, job_request))
+    if chips := selection.chips():
+        flash(f"Cancelling the events that match: {', '.join(map(' '.join, chips))}.")
+    return response
 
 
 def _read_selection(args: MultiDict[str, str]) -> EventSelection:
     """Read the selection. Raise InvalidInput for an error that the filter form cannot correct."""
+    fields = without_blanks(args) if _EDITED_FIELD in args else args
+    own_fields = (_EDITED_FIELD, _PREVIEW_FIELD, SHOWN_FIELD)
     selection = run_transaction(
-        lambda session: read_bulk_selection(session, CANCEL_FILTERS, args, [_EDITED_FIELD])
+        lambda session: read_bulk_selection(session, CANCEL_FILTERS, fields, own_fields)
     )
     is_malformed = not all(decode_id(Prefix.EVENT, text) for text in selection.events)
     if is_malformed or ("selected" in args and not selection.events):

@@ -85,7 +85,7 @@ def show(session: Session) -> ResponseReturnValue:
 
 
 @blueprint.post("/conversations")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ, is_repeatable=True)
 def show_contents(session: Session) -> Response:
     """Redirect to the conversation with its contents. This is a POST because it writes an audit entry."""
     correlation_id = request.form.get("correlation_id", "")

@@ -41,7 +41,6 @@ def index(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo=SensitiveAction("Create client secret"))
-@forms.submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
     try:
@@ -57,7 +56,6 @@ def create_secret(session: Session, agent_id: str) -> Response:
     Permission.CREDENTIALS_WRITE,
     sudo=SensitiveAction("Register public key", confidential="a private key"),
 )
-@forms.submit_once
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
     load_inbox(session, agent_id)

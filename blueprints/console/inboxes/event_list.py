@@ -60,7 +60,7 @@ def render_event_list(session: Session, **context: Any) -> Response:
 
 @blueprint.post("/events/payloads")
 @blueprint.post("/events/selected")
-@permission_required(Permission.EVENTS_READ, draft_label="Search payloads")
+@permission_required(Permission.EVENTS_READ, draft_label="Search payloads", is_repeatable=True)
 def open_payloads(session: Session) -> Response:
     """Redirect to the same URL with `view`, which lets this session see the payloads.
 

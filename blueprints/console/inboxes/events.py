@@ -67,7 +67,7 @@ def show(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/payload")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.EVENTS_READ, is_repeatable=True)
 def open_payload(session: Session, event_id: str) -> Response:
     """Redirect to the event with its payload. As a POST, no other site can cause the audited read."""
     event_detail.inspect_event(
@@ -149,7 +149,7 @@ def republish_event(session: Session, event_id: str) -> Response:
     try:
         copy_id = republish(session, current_user.admin, raw_id, reason=read_reason()).event_id
     except RepublishRefused as exc:
-        # The second request of a double click leads to the same page as the first.
+        # Another member or tab may have republished it already.
         if "republished_as" not in exc.members:
             return _render_event(session, event_id, FormError(exc.detail, status=409))
         copy_id = exc.members["republished_as"]

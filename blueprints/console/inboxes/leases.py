@@ -56,14 +56,11 @@ def release(session: Session, agent_id: str) -> Response:
         return _render_form(
             session, agent, request.form, forms.FormError(errors={"audit_reason": error})
         )
-    if (stored := forms.previous_result(session)) is not None:
-        count = int(stored)
-    else:
-        admin = current_user.admin
-        count = len(release_leases(session, admin, agent, generations, reason=reason or None))
-        if not count:
-            return _render_form(session, agent, request.form, forms.FormError(status=409))
-        forms.save_result(session, str(count))
+    count = len(
+        release_leases(session, current_user.admin, agent, generations, reason=reason or None)
+    )
+    if not count:
+        return _render_form(session, agent, request.form, forms.FormError(status=409))
     if len(generations) == 1:
         (event_id,) = generations
         return redirect(

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, login_required, permission_required, render_form
-from blueprints.console.common.forms import FormError, field_errors, submit_once
+from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction
 from restante.errors import RateLimited, ValidationFailed
@@ -47,7 +47,6 @@ def create_link(session: Session) -> Response:
 
 @blueprint.post("/account/sessions/<session_id>/revoke")
 @login_required
-@submit_once
 def revoke(session: Session, session_id: str) -> Response:
     """End one of the member's own sessions."""
     revoke_session(session, current_user.member, session_id, audit=current_user.origin)

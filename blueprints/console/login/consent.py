@@ -20,9 +20,9 @@ from werkzeug.datastructures import MultiDict
 from blueprints.api_common.auth import public, requires
 from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.common import cookies, current_user, permission_required, responses
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import SAVED_FORM_FIELD, FormError
 from blueprints.console.common.guard import check_host
-from blueprints.console.common.sensitive_actions import SensitiveAction
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.common.user import is_local_demo
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
 from blueprints.oauth import authorization_code
@@ -175,12 +175,22 @@ def show(session: Session, draft_id: str) -> ResponseReturnValue:
 
 
 @blueprint.post("/consent/<draft_id>")
-@permission_required(Permission.DEVICES_APPROVE, sudo=SensitiveAction("Review agent login"))
+@permission_required(
+    Permission.DEVICES_APPROVE,
+    sudo=SensitiveAction(
+        "Review agent login",
+        [Value("scope", "Selected scopes")],
+        hidden=["agent", "decision", "named", "after"],
+    ),
+)
 def decide(session: Session, draft_id: str) -> ResponseReturnValue:
     """Send the member's decision to the client. Without a decision, show the next step."""
     pending, decision = _load_request(session, draft_id), request.form.get("decision")
     if pending is None:
         return _render_expired()
+    if SAVED_FORM_FIELD in request.form:
+        # The page that confirmed the member's identity did not show the client.
+        return _render_consent(session, pending)
     if decision == "deny":
         deny_login(session, current_user.admin, pending.request)
         approval = None
@@ -285,7 +295,8 @@ def _render_consent(
         template = "console/login/consent_agent.html"
         step = load_agent_picker(session, admin.tenant_id)
     else:
-        selected = request.form.getlist("scope") if error else list(map(str, offer.suggested))
+        has_chosen = error or request.form.get("decision") == "approve"
+        selected = request.form.getlist("scope") if has_chosen else list(map(str, offer.suggested))
         scopes = list(map(describe_scope, offer.scopes))
         template = "console/login/consent_scopes.html"
         step = {"offer": offer, "scopes": scopes, "selected": selected}

@@ -6,6 +6,7 @@ confirm that the device shows the same code (sections 3.3.1 and 5.4).
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from flask import Blueprint, abort, render_template, request
@@ -17,10 +18,12 @@ from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.lookups import load_slugs
-from blueprints.console.common.sensitive_actions import SensitiveAction
+from blueprints.console.common.sensitive_actions import SensitiveAction, Value, name_targets
+from blueprints.console.common.shown import SHOWN_FIELD, list_differences
 from blueprints.console.onboarding import new_agent
 from restante.auth.oauth.device_approval import (
     DeviceRequest,
+    DeviceReview,
     find_device_request,
     format_user_code,
     list_agent_choices,
@@ -44,6 +47,7 @@ _CONFIDENTIAL = "a device code"
 NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
 _REVIEW, _PICKER = "console/login/device_review.html", "console/login/device_agent.html"
 _NOW_EXISTS = "Someone has just created an agent with this name. Review its scopes."
+_SCOPES_CHANGED = "The agent's scopes changed after you opened this page. Review them again."
 _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code."
 
 
@@ -66,10 +70,25 @@ def confirm(session: Session) -> ResponseReturnValue:
     return _render_review(session, _find_device(session))
 
 
+def _name_agent(session: Session, fields: Mapping[str, str]) -> dict[str, str]:
+    """Name the chosen agent. The code is not looked up, because a wrong one would not be counted."""
+    agent_id = fields.get("agent", _NEW_AGENT)
+    return {} if agent_id == _NEW_AGENT else name_targets(session, {"agent_id": agent_id})
+
+
 @blueprint.post("/device/approve")
 @permission_required(
     Permission.DEVICES_APPROVE,
-    sudo=SensitiveAction("Approve device", confidential=_CONFIDENTIAL),
+    sudo=SensitiveAction(
+        "Approve device",
+        [
+            Value("user_code", "Code on the device"),
+            *(value for value in new_agent.FORM_VALUES if value.name != "scope"),
+            Value("scope", "Scopes of this login"),
+        ],
+        hidden=["agent", "same", "shown"],
+        targets=_name_agent,
+    ),
 )
 def approve(session: Session) -> ResponseReturnValue:
     """Approve the device login with the selected scopes, after creating its agent if it is new."""
@@ -79,6 +98,10 @@ def approve(session: Session) -> ResponseReturnValue:
     if _agent() == _NEW_AGENT:
         return _create_and_approve(session, device)
     try:
+        if _has_other_scopes(session, device):
+            return _render_review(
+                session, device, FormError(errors={"scope": _SCOPES_CHANGED}, status=409)
+            )
         return _approve_as(session, decode_id(Prefix.AGENT, _agent()))
     except InvalidScope as error:
         return _render_review(
@@ -106,6 +129,19 @@ def _find_device(session: Session) -> DeviceRequest | None:
     """Look up the code. A wrong code counts towards the rate limit, also in a link."""
     member, audit = current_user.member, current_user.origin
     return find_device_request(session, _user_code(), member=member, audit=audit)
+
+
+def _has_other_scopes(session: Session, device: DeviceRequest) -> bool:
+    """Return whether the page offered other scopes. A login that gets all of them follows the agent."""
+    if SHOWN_FIELD not in request.form:
+        return False
+    agent_id = decode_id(Prefix.AGENT, _agent()) or _UNKNOWN_AGENT_ID
+    review = review_device(session, current_user.admin.tenant_id, device, principal_id=agent_id)
+    return bool(list_differences(_show_scopes(review)))
+
+
+def _show_scopes(review: DeviceReview) -> dict[str, str]:
+    return {"Scopes": " ".join(map(str, review.granted_scopes))}
 
 
 def _approve_as(session: Session, agent_id: bytes | None) -> ResponseReturnValue:
@@ -161,7 +197,7 @@ def _render_review(
     if selected is None:
         selected = [label.scope for label in scopes]
     fields = {"review": review, "scopes": scopes, "selected": selected, "max_scopes": MAX_SCOPES}
-    return _render_step(_REVIEW, device, error, **fields)
+    return _render_step(_REVIEW, device, error, shown=_show_scopes(review), **fields)
 
 
 def _render_step(

@@ -16,7 +16,7 @@ from werkzeug import Response
 from blueprints.console.common import current_user, login_required, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filters import describe_browser
-from blueprints.console.common.forms import FormError, field_errors, submit_once
+from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
 from blueprints.console.common.sensitive_actions import SensitiveAction
 from blueprints.console.login import passkey_forms
@@ -91,7 +91,6 @@ def _name_passkey(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
 
 @blueprint.post("/account/passkeys/<passkey_id>/remove")
 @permission_required(None, sudo=SensitiveAction("Remove passkey", targets=_name_passkey))
-@submit_once
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""
     passkeys.remove_passkey(session, current_user.member, passkey_id, audit=current_user.origin)

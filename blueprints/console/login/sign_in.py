@@ -10,6 +10,7 @@ from werkzeug import Response
 from blueprints.api_common.auth import public, requires
 from blueprints.console.common import cookies, current_user, login_required, responses
 from blueprints.console.common.guard import check_public_request
+from blueprints.console.common.submissions import Submission
 from blueprints.console.common.user import anonymous_origin
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
@@ -49,21 +50,23 @@ def start_passkey() -> Response:
 
 @blueprint.post("/sign-in")
 @requires(public("the passkey is the credential"))
-def create_with_passkey() -> Response:
+def create_with_passkey() -> ResponseReturnValue:
     """Verify a passkey and start a session for its member."""
     check_public_request(cookies.read_cookie(cookies.VISITOR_COOKIE))
     party = passkey_forms.require_relying_party()
     response = passkey_forms.read_response(cookies.VISITOR_COOKIE)
     origin, old_token = anonymous_origin(), cookies.read_cookie(cookies.SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
-    result = run_transaction(
-        lambda s: party.sign_in(
-            s, response, audit=origin, user_agent=user_agent, replaces=old_token
+
+    def use_passkey(session: Session) -> Response:
+        result = party.sign_in(
+            session, response, audit=origin, user_agent=user_agent, replaces=old_token
         )
-    )
-    if isinstance(result, PasskeyFailure):
-        return _render_options(status=403, error=passkey_forms.FAILURE_MESSAGES[result])
-    return _enter(result, responses.url_after_sign_in())
+        if isinstance(result, PasskeyFailure):
+            return _render_options(status=403, error=passkey_forms.FAILURE_MESSAGES[result])
+        return _enter(result, responses.url_after_sign_in())
+
+    return Submission().run_once(use_passkey)
 
 
 def _render_options(*, status: int = 200, error: str | None = None) -> Response:
@@ -137,7 +140,7 @@ def create(secret: str) -> ResponseReturnValue:
             next_url = passkey_forms.url_after_link(session, login, next_url)
         return _enter(token, next_url)
 
-    return run_transaction(use_link)
+    return Submission().run_once(use_link)
 
 
 @blueprint.post("/sign-out")

@@ -29,7 +29,6 @@ from restante.members.drafts import read_draft
 from restante.members.links import LinkRejected, reauthenticate_by_link
 from restante.members.passkeys import PasskeyFailure
 from restante.models.members import LoginMethod
-from restante.models.types import not_null
 from restante.permissions.roles import PermissionDenied
 from restante_server.extensions import app_state
 
@@ -45,8 +44,6 @@ EDITABLE_FIELDS = {
     "audit_reason": "Reason (saved in the audit log)",
     "name": "Name",
     "description": "Description",
-    "response": "Your response",
-    "proposal": "Edited proposal",
     "payload": "Payload",
 }
 """The labels of the saved fields that can still be edited before the form is submitted."""
@@ -113,7 +110,7 @@ def start_oidc() -> Response:
 
 @blueprint.get("/sign-in/again/kept/<draft_id>")
 @login_required
-def show_draft(session: Session, draft_id: str) -> str:
+def show_draft(session: Session, draft_id: str) -> ResponseReturnValue:
     """Show the form that was saved before a sign-in or re-authentication, ready to be submitted."""
     draft = saved_forms.load_draft(session, draft_id)
     action, back_url = (
@@ -128,9 +125,9 @@ def show_draft(session: Session, draft_id: str) -> str:
             action=action,
             back_url=back_url,
         )
-    return render_template(
+    return saved_forms.resume_on_own_page(session, draft) or render_template(
         "console/login/resume_form.html",
-        action_label=not_null(saved_forms.find_saved_form(draft.action)).label,
+        description=saved_forms.describe_form(session, draft.action, None),
         action=action,
         fields=[field for field in draft.fields if field[0] != QUERY_FIELD],
         editable_fields=EDITABLE_FIELDS,

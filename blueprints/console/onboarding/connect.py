@@ -10,7 +10,7 @@ from werkzeug import Response
 
 from blueprints.console.callbacks.commands import build_commands
 from blueprints.console.common import current_user, permission_required
-from blueprints.console.common.forms import FormError, submit_once
+from blueprints.console.common.forms import FormError
 from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction
@@ -40,7 +40,6 @@ def show(session: Session, agent_id: str) -> Response:
     Permission.CREDENTIALS_WRITE,
     sudo=SensitiveAction("Create client secret", hidden=["project", "client"]),
 )
-@submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it inside the snippets once."""
     chosen: dict[str, Any] = {

@@ -17,7 +17,7 @@ from werkzeug import Response
 from blueprints.console.access.scope_labels import PRESETS, PRESETS_BY_NAME
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import split_words
-from blueprints.console.common.forms import FormError, field_errors, submit_once
+from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret
 from blueprints.console.common.responses import NEXT_FIELD, match_rule, safe_next_url
@@ -46,7 +46,7 @@ _ERRORS = {
     "capabilities": ("capabilities", "Capabilities"),
 }
 """For each field that a validation error can name, the form's field and the start of the sentence."""
-_VALUES = (
+FORM_VALUES = (
     Value("name", "Name"),
     Value("project", "Project"),
     Value("new_project", "New project"),
@@ -66,10 +66,9 @@ def new(session: Session) -> Response:
 @blueprint.post("/inboxes/new")
 @permission_required(
     Permission.GRANTS_WRITE,
-    sudo=SensitiveAction("Create agent", _VALUES, hidden=[NEXT_FIELD, "requested"]),
+    sudo=SensitiveAction("Create agent", FORM_VALUES, hidden=[NEXT_FIELD, "requested"]),
     max_bytes=MAX_FORM_BYTES,
 )
-@submit_once
 def create(session: Session) -> Response:
     """Create the agent once. Then show its secret, or return to the approval that needs no secret."""
     approval_url, slugs = _find_approval_url(), load_slugs(session)

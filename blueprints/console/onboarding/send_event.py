@@ -15,7 +15,7 @@ from wtforms import ValidationError
 from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import CheckboxField, EditField, EditForm, TextField
-from blueprints.console.common.forms import FormError, submit_once
+from blueprints.console.common.forms import FormError
 from blueprints.console.common.lookups import load_live_client, load_slugs
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
@@ -108,7 +108,6 @@ def new(session: Session) -> Response:
 @permission_required(
     Permission.EVENTS_SEND, draft_label="Send event", max_bytes=BodyLimit.PAYLOAD_FORM
 )
-@submit_once
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""
     form = EventForm()

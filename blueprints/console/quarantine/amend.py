@@ -43,8 +43,6 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
-    if step == "go" and (copy_url := forms.previous_result(session)):
-        return redirect(copy_url, 303)
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if event.assigned or not quarantined:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
@@ -61,7 +59,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         amended_payload=edited.encode("utf-8", "surrogatepass"),
     )
     needs_force = _needs_force(session, admin, order)
-    error, diff, is_edited = None, None, "payload" in request.form
+    error, field, diff, is_edited = None, "payload", None, "payload" in request.form
     if not is_edited:
         edited = original
     else:
@@ -69,24 +67,23 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         error = error or _validate_type(session, not_null(raw_id), edited)
         diff = diff_lines(original, edited) if error is None else None
         if error is None and step == "go" and forms.check_reason():
-            error = f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters."
+            error, field = forms.check_reason(), "audit_reason"
         elif error is None and step == "go" and needs_force and not order.force:
             error = "This event might run twice or in the wrong order. Select “Amend anyway” to continue."
+            field = "force"
     if step == "go" and error is None:
         try:
             copy_id = amend_now(session, admin, order)
         except (ValidationFailed, *SKIPPED_ERRORS):
             return render_template("console/quarantine/no_matches.html"), 409
-        copy_url = url_for("console.events.show", event_id=copy_id)
-        forms.save_result(session, copy_url)
-        return redirect(copy_url, 303)
+        return redirect(url_for("console.events.show", event_id=copy_id), 303)
     return render_form(
         "console/quarantine/amend_event.html",
         event=event,
         labels=load_labels(session, admin, [event.event_id]),
         json_text=edited,
         reason=forms.read_typed_reason(),
-        error=forms.FormError(error) if error else None,
+        error=forms.FormError(error, field) if error else None,
         needs_force=needs_force,
         force=order.force,
         checked=is_edited,

@@ -10,7 +10,7 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.filters import plural
-from blueprints.console.common.forms import paging, submit_once
+from blueprints.console.common.forms import paging
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.sensitive_actions import SensitiveAction, name_targets
 from restante.bulk import jobs, remaining
@@ -101,9 +101,8 @@ def dismiss(session: Session, job_id: str) -> Response:
     return redirect(url_for(".show", job_id=job_id), 303)
 
 
-@submit_once
-def start_job_once(session: Session, order: jobs.BulkRequest) -> Response:
-    """Start a job unless this form was submitted before, and redirect to the job."""
+def start_job(session: Session, order: jobs.BulkRequest) -> Response:
+    """Start a job, and redirect to its page."""
     return redirect_to_job(jobs.start_job(session, current_user.admin, order))
 
 

@@ -18,7 +18,7 @@ from blueprints.console.common.event_selection import EventSelection, read_bulk_
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form_error
 from blueprints.console.common.return_link import BACK_FIELD
-from blueprints.console.quarantine.jobs import start_job_once
+from blueprints.console.quarantine.jobs import start_job
 from blueprints.console.quarantine.listing import list_causes, list_unfinished_jobs
 from restante.bulk import jobs
 from restante.errors import ValidationFailed
@@ -203,7 +203,7 @@ def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
         expected=-1 if expected is None else expected,
     )
     try:
-        return start_job_once(session, order)
+        return start_job(session, order)
     except jobs.SelectionChanged:
         return _show_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:

@@ -12,7 +12,6 @@ from werkzeug import Response
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditForm, TextField, WordsField
 from blueprints.console.common.filters import untrusted
-from blueprints.console.common.forms import submit_once
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, AnswerersForm, render_settings
@@ -62,7 +61,6 @@ def new(session: Session) -> Response:
     ),
     max_bytes=MAX_FORM_BYTES,
 )
-@submit_once
 def create(session: Session) -> Response:
     """Create the inbox."""
     form = QuestionInboxForm()

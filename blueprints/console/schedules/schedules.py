@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -16,7 +17,7 @@ from wtforms import ValidationError
 from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditForm, TextField
-from blueprints.console.common.forms import FormError, paging, submit_once
+from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.onboarding.send_event import MAX_SUGGESTIONS, find_recipient
 from blueprints.console.quarantine.amend import validate_json
@@ -100,7 +101,6 @@ def new(session: Session) -> Response:
 @permission_required(
     Permission.SCHEDULES_MANAGE, draft_label="Create schedule", max_bytes=BodyLimit.PAYLOAD_FORM
 )
-@submit_once
 def create(session: Session) -> Response:
     """Create the schedule once, and open its page."""
     form = ScheduleForm()
@@ -144,8 +144,23 @@ def pause(session: Session, schedule_id: str) -> Response:
     return redirect(url_for(".show", schedule_id=schedule_id), 303)
 
 
+def _show_schedule(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    schedule = manage.get_schedule(session, current_user.admin, _decode(ids["schedule_id"]))
+    publication = manage.load_publication(session, schedule)
+    recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
+    names = load_names(session, recipients)
+    return {
+        "Schedule": schedule.name,
+        "Time": f"{schedule.cron} ({schedule.timezone})",
+        "Type": publication.type,
+        "Recipients": "\n".join(names.get(public_id, public_id) for public_id in recipients),
+    }
+
+
 @blueprint.post("/schedules/<schedule_id>/resume")
-@permission_required(Permission.SCHEDULES_MANAGE)
+@permission_required(
+    Permission.SCHEDULES_MANAGE, shows=_show_schedule, draft_label="Resume schedule"
+)
 def resume(session: Session, schedule_id: str) -> Response:
     """Resume the schedule at its next occurrence."""
     manage.resume_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
@@ -153,8 +168,9 @@ def resume(session: Session, schedule_id: str) -> Response:
 
 
 @blueprint.post("/schedules/<schedule_id>/delete")
-@permission_required(Permission.SCHEDULES_MANAGE)
-@submit_once
+@permission_required(
+    Permission.SCHEDULES_MANAGE, shows=_show_schedule, draft_label="Delete schedule"
+)
 def delete(session: Session, schedule_id: str) -> Response:
     """Delete the schedule. The events that it published are kept."""
     manage.delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))

@@ -9,6 +9,7 @@ never saved in a draft or shown again.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
@@ -18,7 +19,7 @@ from werkzeug import Response
 from wtforms import ValidationError
 
 from blueprints.console.common import current_user, edit_form, permission_required, render_form
-from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
+from blueprints.console.common.forms import FormError, field_errors, paging
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
@@ -142,7 +143,6 @@ def new(session: Session) -> Response:
     sudo=SensitiveAction("Create source", _NEW_SOURCE_VALUES),
     max_bytes=MAX_FORM_BYTES,
 )
-@submit_once
 def create(session: Session) -> Response:
     """Create a source, and redirect to its generated secret or to its setup steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
@@ -218,9 +218,18 @@ def confirm_delete(session: Session, source_id: str) -> str:
     return render_template("console/sources/source_delete.html", source=source)
 
 
+def _show_use(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    source = manage.get_source(session, current_user.admin, ids["source_id"])
+    return {
+        "Source": source.name,
+        "Deliveries": "One or more" if source.last_delivery_at else "None",
+    }
+
+
 @blueprint.post("/sources/<source_id>/delete")
-@permission_required(Permission.SOURCES_WRITE, sudo=SensitiveAction("Delete source"))
-@submit_once
+@permission_required(
+    Permission.SOURCES_WRITE, sudo=SensitiveAction("Delete source"), shows=_show_use
+)
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)
@@ -289,7 +298,6 @@ def revoke_old_secrets(session: Session, source_id: str) -> Response:
     return redirect(url_for(".show", source_id=source_id), 303)
 
 
-@submit_once
 def _generate_secret(session: Session, source: Source) -> Response:
     secret = generate_secret(source.scheme)
     _save_secret(session, source, secret)

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
-from blueprints.console.common.forms import FormError, paging, submit_once
+from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from restante import __version__
 from restante.accounts.names import display_names
@@ -67,7 +67,6 @@ def tenants(session: Session) -> Response:
         [Value("name", "Name"), Value.checkbox("unsigned", "Allow unsigned requests", value="ok")],
     ),
 )
-@submit_once
 def create_tenant(session: Session) -> Response:
     """Create a tenant."""
     name = request.form.get("name", "").strip()

@@ -10,7 +10,7 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditField, EditForm, WholeNumberField
-from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
+from blueprints.console.common.forms import FormError, field_errors, paging
 from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
@@ -113,7 +113,6 @@ def index(session: Session) -> Response:
 
 @blueprint.post("/projects")
 @permission_required(Permission.AGENTS_WRITE, draft_label="Create project")
-@submit_once
 def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
     slug, seconds = request.form.get("slug", "").strip(), projects.SUGGESTED_KEEP_PAYLOAD_SECONDS

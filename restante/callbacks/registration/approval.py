@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
+from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 
 from sqlalchemy import select
@@ -41,6 +42,7 @@ from restante.models.callbacks import (
     CallbackMode,
     CallbackStatus,
 )
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.lookups import lock_principal
@@ -135,6 +137,29 @@ ACTIONS: Mapping[CallbackTransition, Action] = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class ApprovalTerms:
+    """What an approval covers. `projects` is None for all projects that the agent is granted."""
+
+    url: str
+    mode: CallbackMode
+    projects: frozenset[str] | None
+
+    @classmethod
+    def of(cls, hook: Callback) -> ApprovalTerms:
+        """Return the terms that a callback has now."""
+        return cls(hook.url, hook.mode, frozenset(hook.projects) if hook.projects else None)
+
+    def check(self, hook: Callback) -> None:
+        """Raise CallbackConflict if the callback has other terms."""
+        current = asdict(ApprovalTerms.of(hook))
+        if changed := [name for name, value in asdict(self).items() if value != current[name]]:
+            raise CallbackConflict(
+                f"The callback has changed since it was read ({', '.join(changed)}). "
+                "Review it again, then retry."
+            )
+
+
 def check_reason(reason: str) -> None:
     """Raise ValidationFailed if a reason is blank, is too long or has control characters."""
     if not reason or len(reason) > MAX_REASON_LENGTH:
@@ -169,18 +194,19 @@ def apply_decision(
     transition: CallbackTransition,
     *,
     reason: str,
-    url: str = "",
+    terms: ApprovalTerms | None = None,
 ) -> Callback:
     """Approve, reject, suspend or resume a callback, and return it.
 
     Nothing changes if the callback already has the resulting status.
 
     Args:
-        url: The URL that the caller has just checked. Required to approve or resume.
+        terms: What the caller has reviewed, with a URL that it has just checked. Required
+            to approve or resume.
 
     Raises:
         NotFound: The callback does not exist.
-        CallbackConflict: The transition is not allowed, the URL has changed, or another callback
+        CallbackConflict: The transition is not allowed, the terms have changed, or another callback
             already delivers the agent's events in one of the projects.
     """
     check_reason(reason)
@@ -189,12 +215,10 @@ def apply_decision(
     if becomes_active:
         lock_principal(session, hook.agent_id)  # Activate one of its callbacks at a time.
     hook = lock_callback(session, admin.tenant_id, hook.id)
+    if becomes_active:
+        not_null(terms).check(hook)
     if not _needs_change(hook, transition):
         return hook
-    if becomes_active and hook.url != url:
-        raise CallbackConflict(
-            "The callback's URL changed during this request. Review the new URL, then retry."
-        )
     now = database_now(session)
     if becomes_active:
         _check_no_overlap(session, hook)

@@ -20,7 +20,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
 import orjson
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import bindparam, delete, select, update
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
@@ -232,6 +232,11 @@ def lock_value(session: Session, owner: KeyOwner, key: str) -> Any | None:
         principal_id=owner.id, key_hash=hash_key(key)
     )
     return orjson.loads(session.scalar(value.with_for_update()) or b"null")
+
+
+def delete_key(session: Session, owner: KeyOwner, key: str) -> None:
+    """Free a key that this transaction has reserved or locked."""
+    session.execute(delete(IdempotencyKey).filter_by(principal_id=owner.id, key_hash=hash_key(key)))
 
 
 def store_result(

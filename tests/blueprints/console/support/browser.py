@@ -16,6 +16,7 @@ from restante.members.links import create_link
 from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Member, Role
 from tests.blueprints.console.support.html import Element, parse
+from tests.support.cookies import get_cookie_name
 from tests.support.world import World
 
 SESSION = "restante-session-8000"
@@ -47,6 +48,10 @@ class Browser:
     @property
     def host(self) -> str:
         return urlsplit(self.world.state.settings.public_url).hostname or ""
+
+    @property
+    def session_cookie(self) -> str:
+        return get_cookie_name(self.world.state.settings.public_url)
 
     def ask(self, method: str, path: str, **kwargs: Any) -> TestResponse:
         """Send a request and make its response the current page. Redirects are not followed."""

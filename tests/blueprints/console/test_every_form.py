@@ -1,0 +1,92 @@
+"""Test each form that the console's pages have, so that a new form is covered too."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from restante.models.members import Role
+from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.forms import (
+    READING_RULES,
+    Form,
+    fill_in,
+    find_forms,
+    list_pages_with_forms,
+    reopen,
+)
+from tests.end_to_end.browser.seeded_server import SeededServer, seeded_world
+from tests.support.databases.markers import dump_tables
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+NOT_ECHOED = {"public_jwk", "secret", "link", "typed"}
+"""A refused form asks again for a secret, and for the text that confirms a deletion."""
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[SeededServer]:
+    with seeded_world(f"sqlite:///{tmp_path}/db", tmp_path, poison=3, host="localhost") as seeded:
+        yield seeded
+
+
+def iter_forms(server: SeededServer) -> Iterator[tuple[Browser, Form]]:
+    """Yield each form on a freshly loaded page. Those that end something come last."""
+    for role in (Role.TENANT_ADMIN, Role.PLATFORM_ADMIN):
+        browser = signed_in(server.world, server.members[role])
+        for form in find_forms(browser, role, server.ids, *list_pages_with_forms(server.ids)):
+            if current := reopen(browser, form):
+                yield browser, current
+
+
+def test_repeated_form_changes_nothing_and_leads_to_the_same_page(server: SeededServer) -> None:
+    database, repeated, failed = server.world.state.database, set(), {}
+    for browser, form in iter_forms(server):
+        fields, cookie = fill_in(form), browser.cookie(browser.session_cookie)
+        first = browser.post(form.action, fields)
+        if first.status_code != 303 or form.rule in READING_RULES:
+            continue
+        # The browser has dropped the first response, with its cookies.
+        browser.client.set_cookie(browser.session_cookie, cookie, domain=browser.host)
+        before = dump_tables(database)
+        second = browser.post(form.action, fields)
+        results = [(each.location, each.headers.getlist("Set-Cookie")) for each in (first, second)]
+        if dump_tables(database) != before or not is_same_result(*results):
+            failed[form.rule] = (second.status_code, *results)
+        repeated.add(form.rule)
+    assert not failed
+    assert len(repeated) >= 55, sorted(repeated)
+
+
+def is_same_result(first: tuple[str, list[str]], second: tuple[str, list[str]]) -> bool:
+    """Compare the targets and the cookies. The cookie with the messages is signed anew."""
+    kept = [
+        (url, sorted(c.partition("=")[0] if "flash" in c else c for c in cookies))
+        for url, cookies in (first, second)
+    ]
+    return kept[0] == kept[1]
+
+
+def test_refused_form_keeps_its_text_and_its_buttons(server: SeededServer) -> None:
+    refused, failed = set(), {}
+    for browser, form in iter_forms(server):
+        names = form.list_text_fields()
+        typed = {name: f"Typed {name}\x07 ," for name in names if name != "audit_reason"}
+        if not names:
+            continue
+        browser.post(form.action, form.read() | typed)
+        if browser.answer.status_code == 303:
+            continue
+        refused.add(form.rule)
+        shown = [new for new in browser.page.all("form", method="post") if form.has_action(new)]
+        if not shown:
+            failed[form.rule] = f"{browser.answer.status_code} without the form"
+            continue
+        again = Form(form.page, form.rule, form.action, shown[0])
+        lost = [n for n in typed.keys() - NOT_ECHOED if again.read().get(n) != [typed[n]]]
+        if lost or len(again.element.buttons()) < len(form.element.buttons()):
+            failed[form.rule] = lost or again.element.buttons()
+    assert not failed
+    assert len(refused) >= 25, sorted(refused)
