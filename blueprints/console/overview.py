@@ -47,9 +47,10 @@ MAX_ALERTS = 8
 @blueprint.get("/overview")
 @login_required
 def index(session: Session) -> ResponseReturnValue:
-    """Show the tenant's overview. Redirect platform administrators to the platform page."""
+    """Show the tenant's overview. Redirect other roles to their own first page."""
     if not current_user.can(Permission.EVENTS_READ):
-        return redirect(url_for("console.platform.index"), 303)
+        home = "questions" if current_user.can(Permission.QUESTIONS_ANSWER) else "platform"
+        return redirect(url_for(f"console.{home}.index"), 303)
     admin = current_user.admin
     history, now = load_charts(session), database_now(session)
     g.badges = load_badges(session)

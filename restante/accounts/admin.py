@@ -15,6 +15,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import InsufficientScope
 from restante.models.members import Member, Role
+from restante.models.types import not_null
 from restante.permissions import roles
 from restante.permissions.principal import NoSingleScope, Principal
 from restante.permissions.scopes import Scope, TenantScope
@@ -43,10 +44,14 @@ class AdminCaller:
 
     @classmethod
     def from_member(cls, member: Member, audit: AuditContext, *, sudo: bool) -> AdminCaller:
-        """Build an administrator from a member. Raises PermissionDenied for a platform admin."""
-        if member.tenant_id is None:
-            raise roles.PermissionDenied
-        return cls(member.tenant_id, audit, role=member.role, sudo=sudo)
+        """Build an administrator from a member.
+
+        Raises:
+            PermissionDenied: The member is a platform admin or a reviewer. Many reads check no
+                permission of their own, so neither may ever become their caller.
+        """
+        roles.require(member.role, roles.Permission.EVENTS_READ)
+        return cls(not_null(member.tenant_id), audit, role=member.role, sudo=sudo)
 
     def require(self, *permissions: roles.Permission) -> None:
         """Require at least one of the permissions.

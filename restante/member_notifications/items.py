@@ -11,6 +11,7 @@ from restante.accounts.names import display_names
 from restante.audit.entries import SERVER
 from restante.coordination.assignment_listing import count_unroutable
 from restante.models.members import Member
+from restante.permissions.roles import Permission, role_allows
 from restante.questions import listing
 from restante.reporting.alerts.alert import Problem, TenantState
 from restante.reporting.alerts.attention import load_alerts
@@ -47,6 +48,8 @@ def list_alert_items(
     session: Session, member: Member, snapshot: DepthSnapshot | None = None
 ) -> list[Problem]:
     """Return the problems under "Needs attention". They depend only on the tenant and the role."""
+    if not role_allows(member.role, Permission.EVENTS_READ):
+        return []
     if find_fault(session) is Refusal.DAMAGED:  # The other rules might fail on the damaged part.
         return [FAULT_PROBLEMS[Refusal.DAMAGED]]
     admin = AdminCaller.from_member(member, SERVER, sudo=False)

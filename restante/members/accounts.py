@@ -184,9 +184,11 @@ def change_role(
     """Change a member's role and end their sessions, so that they sign in with the new role."""
     account = lock_member(session, account.id)
     reason = f"role changed from {account.role} to {role}"
+    involves_admin = Role.TENANT_ADMIN in (account.role, role)
     account.role = role
     session.flush()
-    update_approvals_inbox(session, account)
+    if involves_admin:
+        update_approvals_inbox(session, account)
     delete_sessions(session, account)
     if not roles.role_allows(role, roles.Permission.DEVICES_APPROVE):
         cancel_unused_approvals(session, account.id)

@@ -37,7 +37,7 @@ from restante.storage.clock import database_now
 from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
 
-MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
+MEMBER_ROLES = (Role.REVIEWER, Role.OPERATOR, Role.TENANT_ADMIN)
 """The roles that a member of a tenant can have."""
 
 

@@ -114,7 +114,6 @@ def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
 
 
 log = logging.getLogger("restante.oidc")
-_RANK = {Role.OPERATOR: 0, Role.TENANT_ADMIN: 1, Role.PLATFORM_ADMIN: 2}
 
 
 def resolve_by_groups(
@@ -173,7 +172,7 @@ def _resolve_roles(
                 )
                 continue
             highest = roles.get(tenant_id, assignment.role)
-            roles[tenant_id] = max(highest, assignment.role, key=lambda role: _RANK[role])
+            roles[tenant_id] = max(highest, assignment.role, key=list(Role).index)
     return roles
 
 

@@ -21,8 +21,9 @@ from restante.models.types import Blob, Hash, Id, Number, ascii_text, enum_text
 
 
 class Role(StrEnum):
-    """The role of a member. Each member has exactly one."""
+    """The role of a member, in ascending rank. Each member has exactly one."""
 
+    REVIEWER = "reviewer"
     OPERATOR = "operator"
     TENANT_ADMIN = "tenant_admin"
     PLATFORM_ADMIN = "platform_admin"
@@ -66,7 +67,9 @@ class Member(Resource):
     tenant: Mapped[Tenant | None] = relationship(lazy="raise", viewonly=True)
 
     __table_args__ = (
-        CheckConstraint("role IN ('operator', 'tenant_admin', 'platform_admin')", name="role"),
+        CheckConstraint(
+            "role IN ('reviewer', 'operator', 'tenant_admin', 'platform_admin')", name="role"
+        ),
         CheckConstraint("status IN ('invited', 'active', 'disabled')", name="status"),
         CheckConstraint("role = 'platform_admin' OR tenant_id IS NOT NULL", name="tenant"),
         UniqueConstraint("tenant_id", "email"),

@@ -19,6 +19,7 @@ from restante.permissions.scopes import TenantScope
 class Permission(StrEnum):
     """An action that a role may allow."""
 
+    QUESTIONS_ANSWER = "questions.answer"
     AGENTS_READ = "agents.read"
     EVENTS_READ = "events.read"
     PAYLOADS_UNREDACTED = "payloads.whole"
@@ -83,41 +84,47 @@ class SudoRequired(RestanteError):
     """This action requires a recent sign-in. Sign in again, then retry."""
 
 
-_TENANT_ROLES = frozenset({Role.OPERATOR, Role.TENANT_ADMIN})
+_OPERATING_ROLES = frozenset({Role.OPERATOR, Role.TENANT_ADMIN})
+_ANSWERING_ROLES = _OPERATING_ROLES | {Role.REVIEWER}
 _ADMIN = frozenset({Role.TENANT_ADMIN})
 _PLATFORM = frozenset({Role.PLATFORM_ADMIN})
 
 RULES: Mapping[Permission, PermissionRule] = {
+    Permission.QUESTIONS_ANSWER: PermissionRule(
+        "view and answer the questions of the inboxes that list the member", _ANSWERING_ROLES
+    ),
     Permission.AGENTS_READ: PermissionRule(
         "view agents, services, projects and their scopes",
-        _TENANT_ROLES,
+        _OPERATING_ROLES,
         scope=TenantScope.AGENTS_READ,
     ),
     Permission.EVENTS_READ: PermissionRule(
-        "view inboxes and events, including payloads", _TENANT_ROLES, scope=TenantScope.EVENTS_READ
+        "view inboxes and events, including payloads",
+        _OPERATING_ROLES,
+        scope=TenantScope.EVENTS_READ,
     ),
     Permission.PAYLOADS_UNREDACTED: PermissionRule("view redacted payload fields", _ADMIN),
     Permission.QUARANTINE_READ: PermissionRule(
         "view quarantined events, including payloads",
-        _TENANT_ROLES,
+        _OPERATING_ROLES,
         scope=TenantScope.QUARANTINE_READ,
     ),
     Permission.EVENTS_REDRIVE: PermissionRule(
         "redrive or amend quarantined events, and republish expired events",
-        _TENANT_ROLES,
+        _OPERATING_ROLES,
         scope=TenantScope.QUARANTINE_WRITE,
     ),
     Permission.EVENTS_DISCARD: PermissionRule(
-        "discard quarantined events", _TENANT_ROLES, scope=TenantScope.QUARANTINE_WRITE
+        "discard quarantined events", _OPERATING_ROLES, scope=TenantScope.QUARANTINE_WRITE
     ),
     Permission.EVENTS_CANCEL: PermissionRule(
-        "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
+        "cancel events", _OPERATING_ROLES, scope=TenantScope.EVENTS_CANCEL
     ),
     Permission.INBOXES_PAUSE: PermissionRule(
-        "pause and resume inboxes", _TENANT_ROLES, scope=TenantScope.AGENTS_WRITE
+        "pause and resume inboxes", _OPERATING_ROLES, scope=TenantScope.AGENTS_WRITE
     ),
     Permission.EVENTS_SEND: PermissionRule("send test events from the console", _ADMIN),
-    Permission.SCHEDULES_READ: PermissionRule("view schedules", _TENANT_ROLES),
+    Permission.SCHEDULES_READ: PermissionRule("view schedules", _OPERATING_ROLES),
     Permission.SCHEDULES_MANAGE: PermissionRule("create, change and delete schedules", _ADMIN),
     Permission.DEVICES_APPROVE: PermissionRule(
         "approve or deny device logins for agents",
@@ -127,7 +134,7 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.CALLBACKS_READ: PermissionRule(
         "view callbacks and their deliveries",
-        _TENANT_ROLES,
+        _OPERATING_ROLES,
         scope=TenantScope.CALLBACKS_READ,
     ),
     Permission.CALLBACKS_DEBUG: PermissionRule(
@@ -136,14 +143,14 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.SOURCES_READ: PermissionRule(
         "view sources and their delivery counts",
-        _TENANT_ROLES,
+        _OPERATING_ROLES,
         scope=TenantScope.SOURCES_READ,
     ),
     Permission.AUDIT_READ: PermissionRule(
-        "view the tenant's audit log", _TENANT_ROLES, scope=TenantScope.AUDIT_READ
+        "view the tenant's audit log", _OPERATING_ROLES, scope=TenantScope.AUDIT_READ
     ),
     Permission.GRANTS_READ: PermissionRule(
-        "view the scopes granted to agents", _TENANT_ROLES, scope=TenantScope.GRANTS_READ
+        "view the scopes granted to agents", _OPERATING_ROLES, scope=TenantScope.GRANTS_READ
     ),
     Permission.AGENTS_WRITE: PermissionRule(
         "create, update, disable and remove agents and services, and manage projects",

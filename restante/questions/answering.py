@@ -22,7 +22,7 @@ from restante.accounts.redaction import TOKEN
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.context import context
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import build_answered_by
@@ -47,7 +47,7 @@ from restante.models.accounts import Client, ClientStatus
 from restante.models.members import Member
 from restante.models.questions import Answer
 from restante.models.types import not_null
-from restante.permissions.roles import PermissionDenied
+from restante.permissions.roles import Permission, PermissionDenied, role_allows
 from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import (
     Decision,
@@ -150,7 +150,7 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
     """Return a question without redaction. The caller audits the read (see `listing.audit_reads`).
 
     Raises:
-        NotFound: The member's tenant has no such event.
+        NotFound: The member's tenant has no such event, or the member may not know of it.
         NotAnAnswerer: The member does not answer the event's inbox.
     """
     found, agent = _get_question(session, person, event_id)
@@ -189,7 +189,7 @@ def answer_question(
     If the same person repeats the same reply, nothing happens.
 
     Raises:
-        NotFound: The member's tenant has no such event.
+        NotFound: The member's tenant has no such event, or the member may not know of it.
         NotAnAnswerer: The member does not answer the event's inbox.
         QuestionClosed: The question is not open, for example because someone answered first.
         ValidationFailed: The reply does not fit the question. Nothing was changed.
@@ -242,7 +242,7 @@ def _get_question(
     tenant_id = not_null(person.tenant_id)
     event = lookup.get_tenant_event(session, tenant_id, event_id, StoredRow)
     if not is_answerer(session, person.id, event.recipient_id):
-        raise NotAnAnswerer
+        raise NotAnAnswerer if role_allows(person.role, Permission.EVENTS_READ) else NotFound
     return event, load_agent(session, tenant_id, event.recipient_id)
 
 

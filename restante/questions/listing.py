@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
-from restante.audit.entries import Action, AuditContext
+from restante.audit.entries import SERVER, Action, AuditContext
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.events import indexes, lookup
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
@@ -28,6 +28,7 @@ from restante.models.inbox import Inbox, InboxEvent, QueueEntry
 from restante.models.members import Member
 from restante.models.questions import Answer, Answerer
 from restante.models.types import not_null
+from restante.permissions.roles import Permission, role_allows
 from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now, format_timestamp
@@ -80,23 +81,33 @@ class OpenQuestion:
 
 
 class CausingEvent(NamedTuple):
-    """The event that an agent asks about. `label` is the name that people see."""
+    """The event that an agent asks about. `label` is the name that people see.
+
+    `label` is None for a member who may not read events. Show that member no `public_id` either.
+    """
 
     public_id: str
-    label: str
+    label: str | None
     is_outdated: bool  # It has expired, or was cancelled or superseded, perhaps under a lease.
     is_unread: bool  # It was released with this question, and has not been claimed since.
 
 
+def may_read_unredacted(session: Session, person: Member) -> bool:
+    """Return whether a member may read all of the tenant's events, and no redaction applies."""
+    return role_allows(person.role, Permission.EVENTS_READ) and not load_redacted_paths(
+        session, AdminCaller.from_member(person, SERVER, sudo=False)
+    )
+
+
 def load_causes(
-    session: Session, admin: AdminCaller, question_ids: Collection[str]
+    session: Session, person: Member, question_ids: Collection[str]
 ) -> dict[str, CausingEvent]:
     """Return the events that caused questions, by the question's public id.
 
     A sender can put any id in `causation_id`, so only an event in the asker's own inbox counts.
     """
-    is_redacted, causes = bool(load_redacted_paths(session, admin)), {}
-    now = database_now(session)
+    may_read = role_allows(person.role, Permission.EVENTS_READ)
+    shows_title, now, causes = may_read_unredacted(session, person), database_now(session), {}
     ids = [not_null(decode_id(Prefix.EVENT, text)) for text in question_ids]
     questions = [
         (row.event_id, question, cause_id)
@@ -109,7 +120,7 @@ def load_causes(
         event = events.get(cause_id)
         if event and encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
             envelope = orjson.loads(event.row.envelope)
-            title = None if is_redacted else envelope.get("title")
+            title = envelope.get("title") if shows_title else None
             label = name_event(title, envelope["type"], event.sequence_number)
             state = effective_state(event.row, now)
             is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
@@ -120,7 +131,7 @@ def load_causes(
                 is_waiter and format_timestamp(event.row.claimed_at) <= question["created_at"]
             )
             causes[encode_id(Prefix.EVENT, question_id)] = CausingEvent(
-                question["causation_id"], label, is_outdated, is_unread
+                question["causation_id"], label if may_read else None, is_outdated, is_unread
             )
     return causes
 

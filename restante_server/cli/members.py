@@ -60,8 +60,9 @@ member.add_command(print_members)
     "--role",
     required=True,
     type=click.Choice([role.value for role in Role]),
-    help="The member's role. An operator monitors and triages events, a tenant_admin "
-    "also manages access, and a platform_admin creates and manages tenants.",
+    help="The member's role. A reviewer only answers questions, an operator also monitors and "
+    "triages events, a tenant_admin also manages access, and a platform_admin "
+    "creates and manages tenants.",
 )
 @if_missing_option
 def member_invite(tenant: str | None, email: str, role: str, *, if_missing: bool) -> None:

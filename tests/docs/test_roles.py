@@ -11,7 +11,8 @@ from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/reference/scopes-and-roles.md"
 INTRODUCTIONS = {
-    frozenset({Role.OPERATOR, Role.TENANT_ADMIN}): "An `operator` can:",
+    frozenset({Role.REVIEWER, Role.OPERATOR, Role.TENANT_ADMIN}): "A `reviewer` can:",
+    frozenset({Role.OPERATOR, Role.TENANT_ADMIN}): "An `operator` can also:",
     frozenset({Role.TENANT_ADMIN}): "A `tenant_admin` can also:",
     frozenset({Role.PLATFORM_ADMIN}): "A `platform_admin` can:",
 }
@@ -45,7 +46,9 @@ def test_roles_have_expected_permissions() -> None:
     # A tenant admin has every member permission. A platform admin shares none of them.
     assert of[Role.OPERATOR] < of[Role.TENANT_ADMIN]
     assert not of[Role.PLATFORM_ADMIN] & of[Role.TENANT_ADMIN]
+    assert of[Role.REVIEWER] == {Permission.QUESTIONS_ANSWER}
     assert of[Role.OPERATOR] == {
+        Permission.QUESTIONS_ANSWER,
         *(
             Permission.AGENTS_READ,
             Permission.EVENTS_READ,

@@ -29,11 +29,14 @@ RECOVERY_UNAVAILABLE = (
     "account at the provider."
 )
 ROLE_DESCRIPTIONS = {
+    Role.REVIEWER: "Can only answer questions, in the question inboxes to which you add the member.",
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
     "device logins, callbacks, members and settings.",
 }
-_ROLE = Value("role", "Role", {Role.OPERATOR: "Operator", Role.TENANT_ADMIN: "Tenant admin"})
+_ROLE = Value(
+    "role", "Role", {role: role.replace("_", " ").capitalize() for role in ROLE_DESCRIPTIONS}
+)
 
 
 @blueprint.get("/members")

@@ -113,7 +113,8 @@ def render_error(error: Exception) -> Response:
     if htmx and request.method == "POST":
         message = f"{page.title}. {text} Request ID: {request_id(request)}"
         return responses.render_form_error(message, page.status)
-    suggest = page is _NOT_FOUND and read_cookie(SESSION_COOKIE) is not None
+    # Without a route, no guard has checked that the member may open the list.
+    suggest = page is _NOT_FOUND and request.url_rule and read_cookie(SESSION_COOKIE) is not None
     lists = (*NAV_ITEMS, *SETTINGS_TABS) if suggest else ()
     sections = [item for item in lists if request.path.startswith(f"{item.path}/")]
     html = render_template(

@@ -68,7 +68,7 @@ NAV_ITEMS = (
     NavItem("inboxes", "Agents", Permission.EVENTS_READ, key="i"),
     NavItem("events", "Events", Permission.EVENTS_READ, key="e"),
     NavItem("quarantine", "Quarantine", Permission.QUARANTINE_READ, key="q"),
-    NavItem("questions", "Questions", Permission.EVENTS_READ),
+    NavItem("questions", "Questions", Permission.QUESTIONS_ANSWER),
     NavItem("schedules", "Schedules", Permission.SCHEDULES_READ, icon="clock"),
     NavItem("sources", "Webhook sources", Permission.SOURCES_READ),
     NavItem("callbacks", "Webhook callbacks", Permission.CALLBACKS_READ, key="c"),
@@ -169,22 +169,22 @@ def _current_url() -> str:
 
 
 def load_badges(session: Session) -> dict[str, Any]:
-    """Return the template variables of the badges.
-
-    Platform administrators belong to no tenant, so they get no badges.
-    """
+    """Return the template variables of the badges that the member may see."""
+    badges = {}
+    if current_user.can(Permission.QUESTIONS_ANSWER):
+        questions = count_open(session, current_user.member)
+        badges["questions"] = Badge(questions, QUESTION_COUNT_CAP, "open")
     if not current_user.can(Permission.EVENTS_READ):
-        return {"badges": {}, "quarantined_count": 0, "quarantined_capped": False}
+        return {"badges": badges, "quarantined_count": 0, "quarantined_capped": False}
     admin = current_user.admin
     quarantined = count_quarantined(session, admin)
     can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
-    questions = count_open(session, current_user.member)
     unroutable = count_unroutable(session, admin)
     return {
         "badges": {
             "quarantine": Badge(quarantined, COUNT_CAP, "event" if quarantined == 1 else "events"),
-            "questions": Badge(questions, QUESTION_COUNT_CAP, "open"),
+            **badges,
             "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "pending approval"),
             "assignments": Badge(unroutable, UNROUTABLE_COUNT_CAP, "unroutable"),
         },

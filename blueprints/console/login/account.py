@@ -98,7 +98,7 @@ def _draw_qr_code(text: str) -> Markup:
 
 
 @blueprint.post("/account/notifications")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.QUESTIONS_ANSWER)
 def save_notifications(session: Session) -> Response:
     """Save the URL, the format and the token. They are secrets, so the form is never a draft."""
     settings = app_state().settings
@@ -119,7 +119,7 @@ def save_notifications(session: Session) -> Response:
 
 
 @blueprint.post("/account/notifications/test")
-@permission_required(Permission.EVENTS_READ, own_transactions=True)
+@permission_required(Permission.QUESTIONS_ANSWER, own_transactions=True)
 def send_test_notification() -> ResponseReturnValue:
     """Send a test message, and show the result."""
     state, member, started = app_state(), current_user.member, time.monotonic()
@@ -137,7 +137,7 @@ def send_test_notification() -> ResponseReturnValue:
 
 
 @blueprint.post("/account/notifications/delete")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.QUESTIONS_ANSWER)
 def turn_off_notifications(session: Session) -> Response:
     """Delete the URL and the token."""
     delete_channel(session, current_user.member, audit=current_user.origin)

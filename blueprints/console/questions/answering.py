@@ -32,21 +32,21 @@ PAGE_SIZE = 25
 
 
 @blueprint.get("/questions")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.QUESTIONS_ANSWER)
 def index(session: Session) -> str:
     """List the questions that the member can answer now, oldest first."""
     return _render_list(session, "console/questions/open.html", listing.list_open)
 
 
 @blueprint.get("/questions/answered")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.QUESTIONS_ANSWER)
 def answered(session: Session) -> str:
     """List the answers in the member's inboxes, newest first."""
     return _render_list(session, "console/questions/answered.html", listing.list_answered)
 
 
 @blueprint.get("/questions/<event_id>")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.QUESTIONS_ANSWER)
 def show(session: Session, event_id: str) -> Response:
     """Show a question. A member who does not answer it gets the ordinary event page."""
     try:
@@ -57,7 +57,7 @@ def show(session: Session, event_id: str) -> Response:
 
 @blueprint.post("/questions/<event_id>")
 @permission_required(
-    Permission.EVENTS_READ, draft_label="Send answer", max_bytes=BodyLimit.PAYLOAD_FORM
+    Permission.QUESTIONS_ANSWER, draft_label="Send answer", max_bytes=BodyLimit.PAYLOAD_FORM
 )
 def answer(session: Session, event_id: str) -> Response:
     """Save an answer, and go on to the next question."""
@@ -74,7 +74,7 @@ def answer(session: Session, event_id: str) -> Response:
 
 
 @blueprint.get("/questions/next")
-@permission_required(Permission.EVENTS_READ)
+@permission_required(Permission.QUESTIONS_ANSWER)
 def next_question(session: Session) -> Response:
     """Redirect to the oldest open question, or to the list if there is none."""
     person = current_user.member
@@ -142,7 +142,7 @@ def _render_list(session: Session, template: str, load_page: Callable[..., Page[
     return render_template(
         template,
         items=items,
-        causes=listing.load_causes(session, current_user.admin, ids),
+        causes=listing.load_causes(session, person, ids),
         inboxes={agent.id: agent for agent in inboxes},
         page_token=next_token,
     )
@@ -158,14 +158,16 @@ def _render_question(
     proposal = None if content is None else content.proposed_text
     if proposal is None and content is not None and content.proposal is not None:
         proposal = format_json(content.proposal)
-    admin = current_user.admin
-    cause = listing.load_causes(session, admin, [question.public_id]).get(question.public_id)
+    person, pull_request = current_user.member, None
+    cause = listing.load_causes(session, person, [question.public_id]).get(question.public_id)
+    if cause and current_user.can(Permission.EVENTS_READ):
+        pull_request = find_pull_request_url(session, current_user.admin, cause.public_id)
     return render_form(
         "console/questions/question.html",
         error=error,
         question=question,
         cause=cause,
-        pull_request=cause and find_pull_request_url(session, admin, cause.public_id),
+        pull_request=pull_request,
         proposals=proposals,
         edited_proposal=typed.get("proposal", proposal or ""),
         typed_fields=_read_fields(),

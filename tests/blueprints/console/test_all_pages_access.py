@@ -107,7 +107,7 @@ def test_requests_in_the_wrong_role_change_nothing(
     assert tried >= 4
 
 
-@pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
+@pytest.mark.parametrize("role", [Role.REVIEWER, Role.OPERATOR, Role.TENANT_ADMIN])
 def test_foreign_ids_get_the_same_404_as_unknown_ids(
     world: World, foreign_values: dict[str, str], role: Role
 ) -> None:

@@ -64,6 +64,7 @@ CHECKSUMS = {
     "0030": {"sqlite": "31550da541a475d2", "mysql": "31550da541a475d2"},
     "0031": {"sqlite": "dd98a90f7dc01f72", "mysql": "a3c8348fec61aa2d"},
     "0032": {"sqlite": "c71760257a3df3da", "mysql": "1fa709691f5343c1"},
+    "0033": {"sqlite": "917b99cab404e32e", "mysql": "7448f71e97229e14"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

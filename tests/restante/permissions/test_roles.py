@@ -59,7 +59,7 @@ def test_an_operator_needs_a_role_of_the_rule(right: Permission, role: Role) -> 
         with pytest.raises(PermissionDenied):
             operator(role, tenant=None)
         return
-    if not role_allows(role, right):
+    if role is Role.REVIEWER or not role_allows(role, right):
         with pytest.raises(PermissionDenied):
             operator(role).require(right)
         return

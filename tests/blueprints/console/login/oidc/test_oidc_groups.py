@@ -21,6 +21,7 @@ from tests.support.world import World
 GROUPS = {
     "on-call": "acme:operator",
     "owners": ["acme:tenant_admin", "rival:operator"],
+    "support": "acme:reviewer",
     "root": "platform_admin",
     "elsewhere": "nowhere:operator",
 }
@@ -48,6 +49,13 @@ def test_group_member_becomes_member_at_first_sign_in(visitor: Visitor, world: W
     assert visitor.sign_in(groups=["on-call", "lunch"]).status_code == 303
     assert role(world) is Role.OPERATOR
     assert "acme" in visitor.get("/account").text
+
+
+def test_reviewer_is_the_lowest_role(visitor: Visitor, world: World) -> None:
+    assert visitor.sign_in(groups=["support", "on-call"]).status_code == 303
+    assert role(world) is Role.OPERATOR
+    assert visitor.sign_in(groups=["support"]).status_code == 303
+    assert role(world) is Role.REVIEWER
 
 
 def test_highest_of_several_roles_wins(visitor: Visitor, world: World) -> None:
