@@ -35,6 +35,7 @@ from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.inbox.state import locks, retention, timers, transitions
 from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import (
+    FINAL_STATES,
     EventRow,
     LockedEvent,
     State,
@@ -174,6 +175,20 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
         answer_value=not_null(row.result).partition(b',"value":')[2][:-1] if recorded else None,
         cancel_reason=timeline.load_cancel_reason(session, event.event_id),
     )
+
+
+def read_unfinished_content(
+    session: Session, person: Member, event_id: bytes | None
+) -> QuestionContent | None:
+    """Return what a question asks, or None if it has ended. This takes no locks.
+
+    Raises the errors of `read_question`.
+    """
+    found, _ = _get_question(session, person, event_id)
+    event = lookup.get_event(session, found.event_id, RowWithPayload)
+    if event.state in FINAL_STATES or event.row.payload is None:
+        return None
+    return parse_question(event.row.payload, orjson.loads(event.row.envelope))
 
 
 def find_answer(session: Session, event_id: bytes) -> Answer | None:

@@ -15,13 +15,14 @@ from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditContext
-from restante.ids import Prefix, decode_id, encode_id
+from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events import indexes, lookup
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.titles import name_event
+from restante.inbox.reading.background import count_later_events
 from restante.inbox.reading.summary import SummaryQuery, refresh_summaries
 from restante.inbox.state import retention
-from restante.lifecycle import State, effective_state
+from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.models.accounts import Client, ClientStatus, Project
 from restante.models.audit import AuditEntry
 from restante.models.inbox import Inbox, InboxEvent, QueueEntry
@@ -134,6 +135,15 @@ def load_causes(
                 question["causation_id"], label if may_read else None, is_outdated, is_unread
             )
     return causes
+
+
+def count_newer_events(session: Session, cause: CausingEvent) -> int:
+    """Count the events that wait behind a question's event on its ordering key, up to a limit."""
+    event_id = parse_id(Prefix.EVENT, cause.public_id)
+    event = lookup.load_events(session, [event_id], StoredRow).get(event_id)
+    if event is None or event.state in (State.SCHEDULED, State.WAITING, *FINAL_STATES):
+        return 0
+    return count_later_events(session, event.row)
 
 
 def list_inboxes(session: Session, person: Member) -> list[Client]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from itertools import count, takewhile
 from typing import Any
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
@@ -15,15 +14,15 @@ from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.guard import is_background_request
-from blueprints.console.common.json_viewer import format_json
-from blueprints.console.questions import proposals
+from blueprints.console.questions import proposals, reply_form
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.inbox.reading.background import MAX_LATER_EVENTS
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
-from restante.questions.payload import Decision
 from restante.reporting.events.event_detail import find_pull_request_url
+from restante.reporting.events.event_questions import MAX_EARLIER, list_earlier_questions
 from restante.storage.pagination import Page
 
 blueprint = Blueprint("questions", __name__)
@@ -63,13 +62,13 @@ def answer(session: Session, event_id: str) -> Response:
     """Save an answer, and go on to the next question."""
     person, raw_id = current_user.member, decode_id(Prefix.EVENT, event_id)
     try:
-        try:
-            answering.answer_question(session, person, current_user.origin, raw_id, _parse_reply())
-        except ValidationFailed as error:
-            question = _load_question(session, event_id)
+        reply = reply_form.parse_reply(answering.read_unfinished_content(session, person, raw_id))
+        answering.answer_question(session, person, current_user.origin, raw_id, reply)
+    except (ValidationFailed, answering.QuestionClosed) as error:
+        question = _load_question(session, event_id)
+        if isinstance(error, ValidationFailed) and question.state is answering.QuestionState.OPEN:
             return _render_question(session, question, FormError(errors=field_errors(error)))
-    except answering.QuestionClosed:
-        return _render_question(session, _load_question(session, event_id), FormError(status=409))
+        return _render_question(session, question, FormError(status=409))
     return redirect(url_for(".next_question", answered=event_id), 303)
 
 
@@ -90,31 +89,6 @@ def next_question(session: Session) -> Response:
     if not queue:
         return redirect(url_for(".index"), 303)
     return redirect(url_for(".show", event_id=queue[0].public_id), 303)
-
-
-def _parse_reply() -> answering.Reply:
-    """Read the submitted form, or raise ValidationFailed."""
-    form = request.form
-    if len(form.getlist("decision")) + len(form.getlist("choice")) != 1:
-        raise ValidationFailed.at("/decision", "Select exactly one answer")
-    if (choice := form.get("choice")) is not None:
-        is_index = choice.isascii() and choice.isdigit() and len(choice) < 10
-        return answering.Reply(Decision.RESPOND, choice=int(choice) if is_index else -1)
-    if form["decision"] not in list(Decision):
-        raise ValidationFailed.at("/decision", "Select Accept, Edit, Respond or Decline")
-    decision = Decision(form["decision"])
-    if decision is Decision.EDIT and (fields := _read_fields()):
-        return answering.Reply(decision, fields=fields)
-    field = "proposal" if decision is Decision.EDIT else "response"
-    if decision is Decision.EDIT and field not in form:
-        raise ValidationFailed.at("/proposal", "Enter the edited proposal")
-    return answering.Reply(decision, form.get(field, "").replace("\r\n", "\n"))
-
-
-def _read_fields() -> tuple[str, ...]:
-    """Return the submitted values of a flat proposal, in the order of its fields."""
-    names = takewhile(request.form.__contains__, (f"field-{index}" for index in count()))
-    return tuple(request.form[name] for name in names)
 
 
 def _load_question(session: Session, event_id: str) -> answering.Question:
@@ -152,25 +126,37 @@ def _render_question(
     session: Session, question: answering.Question, error: FormError | None = None
 ) -> Response:
     """Render the question page. After a POST, its fields keep what the member typed."""
-    content, typed = question.content, request.form
-    if content is not None or question.answer is not None:
+    if question.content is not None or question.answer is not None:
         _audit_reads(session, [question.public_id], "question", once=is_background_request())
-    proposal = None if content is None else content.proposed_text
-    if proposal is None and content is not None and content.proposal is not None:
-        proposal = format_json(content.proposal)
-    person, pull_request = current_user.member, None
-    cause = listing.load_causes(session, person, [question.public_id]).get(question.public_id)
-    if cause and current_user.can(Permission.EVENTS_READ):
-        pull_request = find_pull_request_url(session, current_user.admin, cause.public_id)
+    editor = reply_form.build_editor(question.content)
     return render_form(
         "console/questions/question.html",
         error=error,
         question=question,
-        cause=cause,
-        pull_request=pull_request,
         proposals=proposals,
-        edited_proposal=typed.get("proposal", proposal or ""),
-        typed_fields=_read_fields(),
-        typed_response=typed.get("response", ""),
+        editor=editor,
+        typed=reply_form.read_typed(editor),
+        unsent=reply_form.list_unsent(editor),
         was_refused=error is not None and error.status == 409,
+        **_load_context(session, question),
     )
+
+
+def _load_context(session: Session, question: answering.Question) -> dict[str, Any]:
+    """Return the template variables about the event that caused a question."""
+    person, pull_request = current_user.member, None
+    cause = listing.load_causes(session, person, [question.public_id]).get(question.public_id)
+    if cause is None:
+        return {"cause": None, "pull_request": None}
+    if current_user.can(Permission.EVENTS_READ):
+        pull_request = find_pull_request_url(session, current_user.admin, cause.public_id)
+    earlier = list_earlier_questions(session, person, question, cause)
+    _audit_reads(session, [item.event.event_id for item in earlier], "question preview", once=True)
+    return {
+        "cause": cause,
+        "pull_request": pull_request,
+        "earlier": earlier,
+        "max_earlier": MAX_EARLIER,
+        "newer_events": listing.count_newer_events(session, cause),
+        "max_newer_events": MAX_LATER_EVENTS,
+    }

@@ -33,7 +33,12 @@ class LabeledValue(NamedTuple):
         """Return False if the value's name or its tool says that a program will read it."""
         if call and call.is_built_in:
             return self.label == "description"
-        return _CODE_FIELDS.isdisjoint(self.label.lower().split(" / "))
+        return not is_code(self.label)
+
+
+def is_code(label: str) -> bool:
+    """Return whether a value's name says that a program will read it."""
+    return not _CODE_FIELDS.isdisjoint(label.lower().split(" / "))
 
 
 def list_values(value: bytes, omit: Collection[str] = ()) -> list[LabeledValue] | None:

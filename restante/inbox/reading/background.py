@@ -52,7 +52,7 @@ def load_backgrounds(session: Session, event_ids: Sequence[bytes]) -> list[Backg
             age=now - event.row.available_at,
             cancel_requested=bool(event.row.cancel_requested),
             last_error=failed[event_id].error if event_id in failed else None,
-            later_events=_count_later_events(session, event.row) if event.row.key_hash else 0,
+            later_events=count_later_events(session, event.row),
             outcomes=load_outcomes(session, event_id) if event.row.question_id else {},
             inherited_outcomes=load_inherited_outcomes(session, event.row),
         )
@@ -61,7 +61,10 @@ def load_backgrounds(session: Session, event_ids: Sequence[bytes]) -> list[Backg
     return [backgrounds.get(event_id, Background()) for event_id in event_ids]
 
 
-def _count_later_events(session: Session, head: StoredRow) -> int:
+def count_later_events(session: Session, head: StoredRow) -> int:
+    """Count the events that wait behind the first one of an ordering key, up to a limit."""
+    if not head.key_hash:
+        return 0
     blocked = select(BlockedEvent.ordering_sequence).filter_by(
         recipient_id=head.recipient_id, project_id=head.project_id, key_hash=head.key_hash
     )

@@ -103,7 +103,7 @@ def read_conversation(
     administrator's call to `open_conversation`, which audits the read.
     """
     admin.require(Permission.EVENTS_READ)
-    all_ids = ConversationIds(session, admin, correlation_id)
+    all_ids = ConversationIds(session, admin.tenant_id, correlation_id)
     last_ids = all_ids.last(limit)
     if not last_ids:
         return None
@@ -140,7 +140,7 @@ def open_conversation(session: Session, admin: AdminCaller, correlation_id: str)
         NotFound: No event of the tenant has this correlation id.
     """
     admin.require(Permission.EVENTS_READ)
-    first_ids = ConversationIds(session, admin, correlation_id).first(1)
+    first_ids = ConversationIds(session, admin.tenant_id, correlation_id).first(1)
     if not first_ids:
         raise NotFound
     target = encode_id(Prefix.EVENT, first_ids[0])
@@ -171,7 +171,7 @@ def load_thread(
     """Return the first events of a conversation with each below its cause, and whether there are more."""
     admin.require(Permission.EVENTS_READ)
     ids, now = (
-        ConversationIds(session, admin, correlation_id).first(limit + 1),
+        ConversationIds(session, admin.tenant_id, correlation_id).first(limit + 1),
         database_now(session),
     )
     events = [
@@ -198,8 +198,8 @@ def load_thread(
 class ConversationIds:
     """The ids of a conversation's events. The event that a conversation is named after has no row."""
 
-    def __init__(self, session: Session, admin: AdminCaller, correlation_id: str) -> None:
-        self._connection, tenant_id = session.connection(), admin.tenant_id
+    def __init__(self, session: Session, tenant_id: bytes, correlation_id: str) -> None:
+        self._connection = session.connection()
         self._indexed = select(_EVENT_ID).where(
             EventCorrelation.tenant_id == tenant_id,
             EventCorrelation.correlation_hash == hash_key(correlation_id),

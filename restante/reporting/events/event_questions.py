@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -16,16 +16,22 @@ from restante.ids import Prefix, decode_id, parse_id
 from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import load_answers
 from restante.inbox.events.kept_payloads import load_kept_payloads
-from restante.inbox.events.lookup import LocatedEvent, RowWithPayload
+from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.lifecycle import MAX_ASKS, Status
 from restante.models.accounts import Client
 from restante.models.inbox import ArchivedEvent, EventHistory, EventStep, InboxEvent
+from restante.models.members import Member
 from restante.models.questions import Answer
+from restante.models.types import not_null
+from restante.questions.answering import Question
+from restante.questions.listing import CausingEvent, list_inboxes, may_read_unredacted
 from restante.questions.payload import decode_string, parse_question
 from restante.reporting.events.conversations import ConversationIds
 from restante.reporting.events.event_detail import EventDetail, EventSummary, summarize_event
 from restante.storage.clock import database_now, format_timestamp
 
+MAX_EARLIER = 20
+"""The number of earlier questions that a question's page shows."""
 _MAX_PUBLISHED = 20
 _SCAN_LIMIT = 200
 _REPLY_LENGTH = 1_000
@@ -55,7 +61,36 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
     asker_id, now = parse_id(Prefix.EVENT, event.event_id), database_now(session)
     awaited = sorted(timeline.list_questions(session, [asker_id]))[-MAX_ASKS:]
     published = _list_published(session, admin, event, event.first_claimed_at, now)
-    if not (ids := sorted({*awaited, *published})):
+    return _load_questions(session, asker_id, sorted({*awaited, *published}), now)
+
+
+def list_earlier_questions(
+    session: Session, person: Member, question: Question, cause: CausingEvent
+) -> list[AskedQuestion]:
+    """Return the questions that came before one about the same event, newest first.
+
+    A member gets those of their own inboxes, and others only if they may read every event without
+    redaction. The caller audits the read.
+    """
+    asker_id = parse_id(Prefix.EVENT, cause.public_id)
+    own_id, nearby = parse_id(Prefix.EVENT, question.public_id), set[bytes]()
+    for name in {cause.public_id, question.conversation_id}:
+        conversation = ConversationIds(session, not_null(person.tenant_id), name)
+        nearby.update(conversation.last(_SCAN_LIMIT, before=own_id))
+    sent = _find_sent(session, nearby, question.envelope["producer"]["id"], cause.public_id)
+    awaited = sorted(id_ for id_ in timeline.list_questions(session, [asker_id]) if id_ < own_id)
+    ids = sorted({*awaited[-MAX_ASKS:], *_keep_asked_of_people(session, sent)}, reverse=True)
+    if ids and not may_read_unredacted(session, person):
+        own_inboxes = {inbox.id for inbox in list_inboxes(session, person)}
+        found = lookup.load_events(session, ids, StoredRow)
+        ids = [id_ for id_, event in found.items() if event.recipient_id in own_inboxes]
+    return _load_questions(session, asker_id, ids[:MAX_EARLIER], database_now(session))
+
+
+def _load_questions(
+    session: Session, asker_id: bytes, ids: Sequence[bytes], now: datetime
+) -> list[AskedQuestion]:
+    if not ids:
         return []
     questions, answers = (
         lookup.load_events(session, ids, RowWithPayload),
@@ -74,33 +109,43 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
 def _list_published(
     session: Session, admin: AdminCaller, event: EventDetail, claimed_at: datetime, now: datetime
 ) -> list[bytes]:
-    """Return the latest questions to people that name the event, even if it did not wait for them.
-
-    Anyone can name an event as a cause, so only the questions of its own recipient count.
-    """
+    """Return the latest questions to people that name the event, even if it did not wait for them."""
     ids = set[bytes]()
     for name in {event.event_id, event.conversation_id}:
         start = None if name == event.event_id else decode_id(Prefix.EVENT, event.event_id)
-        ids.update(ConversationIds(session, admin, name).first(_SCAN_LIMIT, start=start))
+        ids.update(ConversationIds(session, admin.tenant_id, name).first(_SCAN_LIMIT, start=start))
     since, until = map(format_timestamp, (claimed_at, event.finished_at or now))
-    sent_ids = [
-        row.event_id
+    sent = _find_sent(session, ids, event.recipient_id, event.event_id)
+    sent_ids = [event_id for event_id, created_at in sent.items() if since <= created_at <= until]
+    return sorted(_keep_asked_of_people(session, sent_ids))[-_MAX_PUBLISHED:]
+
+
+def _find_sent(
+    session: Session, ids: Collection[bytes], agent_id: str, cause_id: str
+) -> dict[bytes, str]:
+    """Return the creation times of those events that an agent published about its own event.
+
+    Anyone can name an event as a cause, so only the events of its recipient count.
+    """
+    return {
+        row.event_id: envelope["created_at"]
         for row in lookup.iter_envelopes(session, sorted(ids))
-        if (envelope := orjson.loads(row.envelope))["producer"]["id"] == event.recipient_id
-        and (envelope["causation_id"] or envelope["correlation_id"]) == event.event_id
-        and since <= envelope["created_at"] <= until
-    ]
-    asked_ids = [
+        if (envelope := orjson.loads(row.envelope))["producer"]["id"] == agent_id
+        and (envelope["causation_id"] or envelope["correlation_id"]) == cause_id
+    }
+
+
+def _keep_asked_of_people(session: Session, ids: Collection[bytes]) -> list[bytes]:
+    return [
         event_id
         for table in (InboxEvent.__table__, ArchivedEvent.__table__)
-        if sent_ids
+        if ids
         for event_id in session.scalars(
             select(table.c.event_id)
             .join(Client, Client.principal_id == table.c.recipient_id)
-            .where(table.c.event_id.in_(sent_ids), Client.answered_by_people)
+            .where(table.c.event_id.in_(list(ids)), Client.answered_by_people)
         )
     ]
-    return sorted(asked_ids)[-_MAX_PUBLISHED:]
 
 
 def _load_copies(

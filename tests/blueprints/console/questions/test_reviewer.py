@@ -57,8 +57,9 @@ def replies(world: World, admin: Caller, member: Member) -> Caller:
 def test_every_route_is_refused_or_shows_nothing_of_the_tenant(
     world: World, member: Member, replies: Caller
 ) -> None:
-    _, values = seed_resources(world, "acme", "rita", slug="other")
-    secrets = {"rita", *(value for value in values.values() if len(value) > 20)}
+    _, values = seed_resources(world, "acme", "quentin", slug="other")
+    secrets = {"quentin", *(value for value in values.values() if len(value) > 20)}
+    values["secret"] = "unknown"
     opened, refused, browser = set(), 0, signed_in(world, member)
     token, watch = browser.token(), ChangeWatcher(world)
     for rule in world.app.url_map.iter_rules():
