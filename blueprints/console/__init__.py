@@ -19,7 +19,6 @@ from blueprints.console.common.cookies import FlashSessionInterface
 from blueprints.console.common.event_selection import FILTER_LABELS
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
-from blueprints.console.common.saved_forms import read_shown
 from blueprints.console.common.shown import encode_shown
 from blueprints.console.common.submissions import get_form_key
 from blueprints.console.tenant import audit
@@ -82,7 +81,6 @@ def install(app: Flask) -> None:
     app.jinja_env.globals.update(
         get_form_key=get_form_key,
         encode_shown=encode_shown,
-        read_shown=read_shown,
         reason_texts=REASON_TEXTS,
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,

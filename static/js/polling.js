@@ -18,16 +18,7 @@
   let isStopped = false;
   let updatedAt = new Date();
 
-  const hasEdits = (root) =>
-    all(root, "input, textarea").some((field) =>
-      field.matches("[type=checkbox], [type=radio]")
-        ? field.checked !== field.defaultChecked
-        : field.value !== field.defaultValue,
-    ) ||
-    all(root, "select").some(
-      (select) =>
-        select.selectedIndex > -1 && select[select.selectedIndex] !== (select.querySelector("[selected]") ?? select[0]),
-    );
+  const hasEdits = (root) => all(root, "input, textarea, select").some(window.restanteIsEdited);
 
   const IN_USE = [
     "form:has(:is(input:not([type=checkbox]), textarea, select):focus)",

@@ -79,7 +79,10 @@ def show(session: Session, member_id: str) -> ResponseReturnValue:
 
 
 def _show_role(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
-    member = manage.read_member(session, current_user.admin, ids["member_id"])
+    return _describe_role(manage.read_member(session, current_user.admin, ids["member_id"]))
+
+
+def _describe_role(member: Member) -> dict[str, str]:
     return {"Role": member.role.replace("_", " ").capitalize()}
 
 
@@ -235,6 +238,7 @@ def _render_member(
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.role, Permission.DEVICES_APPROVE),
+        shown=_describe_role(member),
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
         last_admin=manage.is_last_admin(session, admin, member),

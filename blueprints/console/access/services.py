@@ -106,16 +106,17 @@ def show(session: Session, service_id: str) -> ResponseReturnValue:
     )
 
 
-def _show_scopes(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+def _show_access(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
     service = read_client(session, current_user.admin, SERVICE, ids["service_id"])
-    return {"Scopes": "\n".join(sorted(map(str, get_grants(session, service.id)))) or "None"}
+    scopes = sorted(map(str, get_grants(session, service.id)))
+    return {"Status": service.status, "Scopes": "\n".join(scopes) or "None"}
 
 
 @blueprint.post("/services/<service_id>/credentials")
 @permission_required(
     Permission.CREDENTIALS_WRITE,
     sudo=SensitiveAction("Create client secret"),
-    shows=_show_scopes,
+    shows=_show_access,
 )
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
@@ -143,14 +144,14 @@ def disable(session: Session, service_id: str) -> Response:
 
 
 @blueprint.post("/services/<service_id>/enable")
-@permission_required(Permission.AGENTS_WRITE, shows=_show_scopes, draft_label="Enable service")
+@permission_required(Permission.AGENTS_WRITE, shows=_show_access, draft_label="Enable service")
 def enable(session: Session, service_id: str) -> Response:
     """Enable a disabled service."""
     return _change_status(session, service_id, ClientStatus.ACTIVE)
 
 
 @blueprint.post("/services/<service_id>/remove")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE, shows=_show_access, draft_label="Remove service")
 def remove(session: Session, service_id: str) -> Response:
     """Remove the service permanently."""
     return _change_status(session, service_id, ClientStatus.REMOVED)
@@ -200,6 +201,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
     secrets = [credential for credential in page.items if credential.kind == "client_secret"]
     return render_form(
         "console/access/service.html",
+        shown=_show_access(session, {"service_id": service_id}),
         error=error,
         service=service,
         editor=load_editor(session, SERVICE, get_grants(session, service.id)),

@@ -35,19 +35,17 @@ from blueprints.console.common.sensitive_actions import Description, SensitiveAc
 from blueprints.console.common.shown import (
     SHOWN_FIELD,
     DetailsChanged,
-    ShownValues,
     Shows,
     list_differences,
     require_unchanged,
 )
 from blueprints.console.common.user import current_user
 from restante.errors import NotFound
+from restante.inbox.publishing.idempotency import reserve_if_unused
 from restante.members.drafts import Draft, delete_draft, read_draft
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
-from restante.models.types import not_null
 from restante.permissions.roles import permission_error
-from restante_server.extensions import db
 
 VIEW_ATTRIBUTE = "restante_saved_form"
 """The attribute of a guarded view that holds its `SavedForm`."""
@@ -148,12 +146,6 @@ def _match_allowed_form(path: str) -> tuple[SavedForm, Mapping[str, str]]:
     return getattr(view, VIEW_ATTRIBUTE), variables
 
 
-def read_shown(endpoint: str) -> ShownValues:
-    """Return the current values of an endpoint's form, for a page whose URL has the same variables."""
-    form: SavedForm = getattr(current_app.view_functions[endpoint], VIEW_ATTRIBUTE)
-    return not_null(form.shows)(db.session(), request.view_args or {})
-
-
 def render_changes(session: Session, error: DetailsChanged) -> ResponseReturnValue:
     """Show how the values of the submitted form have changed, and offer it again with its input."""
     replaced = (CSRF_FIELD, FORM_KEY_FIELD, SAVED_FORM_FIELD, SHOWN_FIELD)
@@ -216,6 +208,11 @@ def _restore_confirmed_form(session: Session) -> bool:
     if draft.action != request.path or description is None or not delete_draft(session, draft_id):
         raise DraftNotFound
     fields = _read_fields(draft)
+    # A form that was sent twice has two drafts, with the same key.
+    if (key := fields.get(FORM_KEY_FIELD)) and not reserve_if_unused(
+        session, current_user.member, f"{request.path} {key}"
+    ):
+        raise DraftNotFound
     fields[SAVED_FORM_FIELD] = confirmation  # The transaction may be retried.
     request.form = ImmutableMultiDict(fields)
     return confirmation == format_confirmation(draft_id, description)

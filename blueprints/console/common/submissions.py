@@ -50,6 +50,11 @@ def get_form_key() -> str:
     return str(g.setdefault("form_key", secrets.token_urlsafe(16)))
 
 
+def allow_resubmission() -> None:
+    """Declare that the response redirects back to the form, and that the action has not happened."""
+    g.allows_resubmission = True
+
+
 class Submission:
     """The form of the current request. Use it only after the request has passed the CSRF check.
 
@@ -99,7 +104,11 @@ class Submission:
         """Store the response if it is a redirect. Otherwise, free the key."""
         if not self._key:
             return
-        if not isinstance(response, Response) or not response.location:
+        if (
+            not isinstance(response, Response)
+            or not response.location
+            or g.get("allows_resubmission")
+        ):
             delete_key(session, self, self._key)
             return
         headers = [item for item in response.headers if not item[0].startswith("Content-")]

@@ -237,8 +237,11 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
 
 
 def _show_use(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    return _describe_use(load_inbox(session, ids["agent_id"]))
+
+
+def _describe_use(inbox: InboxOverview) -> dict[str, str]:
     """Say whether the agent is in use. The counts of a busy one would never stay the same."""
-    inbox = load_inbox(session, ids["agent_id"])
     waiting = (Status.PENDING, Status.SCHEDULED, Status.CLAIMED)
     has_events = any(inbox.counts[status] for status in waiting)
     return {
@@ -277,6 +280,7 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         inbox=inbox,
         agent=inbox.agent,
         count_cap=INBOX_COUNT_CAP,
+        shown=_describe_use(inbox),
         in_flight=count_held(session, admin, inbox.agent.id),
         assignment_count_cap=COUNT_CAP,
         grants=len(get_grants(session, inbox.agent.id)),

@@ -18,6 +18,7 @@ from blueprints.console.common.event_selection import EventSelection, read_bulk_
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form_error
 from blueprints.console.common.return_link import BACK_FIELD
+from blueprints.console.common.submissions import allow_resubmission
 from blueprints.console.quarantine.jobs import start_job
 from blueprints.console.quarantine.listing import list_causes, list_unfinished_jobs
 from restante.bulk import jobs
@@ -166,6 +167,7 @@ def _redirect_to_form(
     fields[drafts.DRAFT_FIELD] = drafts.save_bulk_form(session, **extra)
     if recount:
         del fields["counted"]
+    allow_resubmission()
     return redirect(url_for(drafts.BULK_FORMS[action], **fields), 303)
 
 

@@ -54,9 +54,18 @@ def show(session: Session, event_id: str) -> Response:
         return redirect(url_for("console.events.show", event_id=event_id), 303)
 
 
+def _resume_answer(session: Session, event_id: str) -> Response:
+    question = _load_question(session, event_id)
+    if question.state is not answering.QuestionState.OPEN:
+        return _render_question(session, question, FormError(status=409))
+    if not is_background_request():
+        flash("Your answer has not been sent yet. Check it, then send it.", "info")
+    return _render_question(session, question)
+
+
 @blueprint.post("/questions/<event_id>")
 @permission_required(
-    Permission.QUESTIONS_ANSWER, draft_label="Send answer", max_bytes=BodyLimit.PAYLOAD_FORM
+    Permission.QUESTIONS_ANSWER, resume=_resume_answer, max_bytes=BodyLimit.PAYLOAD_FORM
 )
 def answer(session: Session, event_id: str) -> Response:
     """Save an answer, and go on to the next question."""

@@ -224,6 +224,7 @@ def _render_schedule(
         explanation=explain_expression(schedule.cron),
         occurrences=[(at, _format_in_zone(at, schedule.timezone)) for at in times],
         recipients=recipients,
+        shown=_show_schedule(session, {"schedule_id": schedule_id}),
         priority=publication.priority,
         ordering_key=publication.ordering_key,
         names=load_names(session, [schedule.created_by, *recipients]),

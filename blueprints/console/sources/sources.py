@@ -215,11 +215,16 @@ def update(session: Session, source_id: str) -> Response:
 def confirm_delete(session: Session, source_id: str) -> str:
     """Explain what deleting the source does, and ask for confirmation."""
     source = manage.get_source(session, current_user.admin, source_id)
-    return render_template("console/sources/source_delete.html", source=source)
+    return render_template(
+        "console/sources/source_delete.html", source=source, shown=_describe_use(source)
+    )
 
 
 def _show_use(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
-    source = manage.get_source(session, current_user.admin, ids["source_id"])
+    return _describe_use(manage.get_source(session, current_user.admin, ids["source_id"]))
+
+
+def _describe_use(source: Source) -> dict[str, str]:
     return {
         "Source": source.name,
         "Deliveries": "One or more" if source.last_delivery_at else "None",

@@ -128,6 +128,7 @@ def test_foreign_ids_get_the_same_404_as_unknown_ids(
                 )
             text = response.text.replace(response.headers["X-Request-Id"], "")
             text = re.sub("Signed in [^<]* ago", "", text)  # It changes every second.
+            text = re.sub('name="form_key" value="[^"]*"', "", text)
             for name, value in ids.items():
                 text = text.replace(value, name) if len(value) > 10 else text
             expected.append((response.status_code, response.headers.get("Location"), text))

@@ -22,7 +22,9 @@ def other(world: World) -> Browser:
 
 def read_saved_values(browser: Browser, path: str) -> dict[str, str]:
     browser.get(path)
-    return {k: v for k, v in browser.page.form(path).items() if not k.startswith("was-")}
+    return {
+        k: v for k, v in browser.page.form(path).items() if not k.startswith(("was-", "form_key"))
+    }
 
 
 def test_stale_form_keeps_fields_it_did_not_change(first_tab: Browser, other: Browser) -> None:

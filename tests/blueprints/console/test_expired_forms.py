@@ -105,8 +105,8 @@ def test_answer_is_offered_after_a_new_sign_in(
     assert "Ship" not in str(browser.answer.headers) + caplog.text
     sign_in_again(browser, member)
     assert browser.page.form(question)["response"] == TEXT
-    assert "Send answer" in browser.page.buttons()
-    browser.send(question)
+    assert "Deploy?" in browser.page.text
+    browser.send(question, decision="respond")
     browser.get(question)
     assert "answered this question" in browser.page.text
     assert "tell Zoë" in browser.page.text
@@ -166,7 +166,8 @@ def test_every_form_with_text_is_restored_unless_it_has_a_secret(
 def read_saved_fields(world: World, confirmation: str) -> dict[str, str]:
     """Return the fields of a sensitive action, which stay on the server."""
     (row,) = (row for row in list_drafts(world) if confirmation.startswith(row.draft_id.hex()))
-    return dict(json.loads(row.fields))
+    with world.app.app_context():
+        return dict(drafts.decrypt_fields(Draft(row.action, None, json.loads(row.fields))).fields)
 
 
 def restored_token(form: Element) -> str:

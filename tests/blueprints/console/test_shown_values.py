@@ -19,9 +19,10 @@ from tests.blueprints.console.support.browser import (
 from tests.blueprints.console.support.forms import list_forms
 from tests.blueprints.console.support.logins import device, submit_code
 from tests.blueprints.console.support.publishing import make_schedule, make_source
-from tests.blueprints.support.administration import administrator, run_bulk_jobs
+from tests.blueprints.support.administration import run_bulk_jobs
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.databases.markers import find_marker
 from tests.support.world import Caller, World, verbs
 
@@ -57,7 +58,7 @@ def owner(world: World, agent: Caller) -> Member:
 
 @pytest.fixture
 def service(world: World, agent: Caller) -> Caller:
-    return administrator(world, "shop")
+    return world.service("shop", "admin", ALL_TENANT)
 
 
 def change_callback(agent: Caller, callback_id: str, **changes: Any) -> None:
@@ -128,7 +129,10 @@ def test_path_that_changes_during_the_confirmation_is_not_approved(
 ) -> None:
     callback_id, browser = registered(agent, url=OLD_URL), signed_in(world, owner)
     world.pass_time(SUDO_SECONDS)
-    agent, service = world.narrowed(agent, verbs("main", "callback")), administrator(world, "shop")
+    agent, service = (
+        world.narrowed(agent, verbs("main", "callback")),
+        world.narrowed(service, ALL_TENANT),
+    )
     browser.get(f"/callbacks/{callback_id}")
     browser.send(f"/callbacks/{callback_id}/approve", audit_reason="Ticket 7")
     browser.follow()
@@ -216,7 +220,7 @@ def test_scope_is_not_granted_if_a_callback_was_approved_since_the_preview(
     set_grants(world, agent, ["agent:*:callback", "agent:main:claim"])
     preview_scopes(browser, agent, ["agent:billing:claim"], [])
     decided(service, registered(world.narrowed(agent, ["agent:main:callback"])), "approve")
-    assert browser.send("/scopes/apply").status_code == 409
+    assert browser.send("/scopes/apply", audit_reason="Billing").status_code == 409
     assert "will also get the events of billing" in browser.page.text
     assert "agent:billing:claim" not in service.get(f"admin/agents/{agent.id}/grants").text
 
@@ -232,7 +236,10 @@ def test_bulk_cancel_uses_the_filter_on_the_screen(
     assert "type" in form.list_text_fields()
     browser.post(form.action, form.read() | {"type": "spam", "audit_reason": "Obsolete"})
     assert ("events.cancel", "done") not in actions(world)
-    assert (browser.answer.status_code, browser.page.buttons()[-1]) == (409, "Cancel 2 events")
+    assert (browser.answer.status_code, browser.page.one("main").buttons()[-1]) == (
+        409,
+        "Cancel 2 events",
+    )
     assert browser.page.form("/events/cancel")["audit_reason"] == "Obsolete"
     browser.submit("/events/cancel")
     assert "Recipient alice, Type spam" in browser.page.text
@@ -309,6 +316,16 @@ def test_secret_is_not_created_for_a_service_that_gained_scopes(
     browser.get(f"/services/{other.id}")
     set_grants(world, other, ["agent:*:publish"])
     assert browser.send(f"/services/{other.id}/credentials").status_code == 409
+
+
+def test_service_that_was_enabled_again_is_not_removed(
+    world: World, owner: Member, service: Caller
+) -> None:
+    other, browser = world.service("shop", "erp", ["agent:main:publish"]), signed_in(world, owner)
+    service.post(f"admin/services/{other.id}/disable")
+    browser.get(f"/services/{other.id}")
+    assert service.post(f"admin/services/{other.id}/enable").status_code == 200
+    assert browser.send(f"/services/{other.id}/remove").status_code == 409
 
 
 def test_agent_is_not_removed_with_work_that_the_page_did_not_show(

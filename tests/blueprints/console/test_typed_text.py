@@ -35,7 +35,8 @@ def test_refused_notification_url_stays_in_its_field(admin: Browser) -> None:
     typed = {"url": "htps://ntfy.example.com/topic", "token": "tk_123"}
     admin.get("/account")
     assert admin.send("/account/notifications", format="ntfy", **typed).status_code == 422
-    assert typed.items() <= admin.page.form("/account/notifications").items()
+    assert admin.page.form("/account/notifications")["url"] == typed["url"]
+    assert "The token was not saved" in admin.page.text
 
 
 def test_edited_proposal_returns_with_its_question(world: World, alice: Caller) -> None:

@@ -72,7 +72,7 @@ def test_enrol_sign_in_confirm_and_resume(page: Page, server: SeededServer) -> N
     press(page, "Confirm with passkey")
     page.get_by_role("heading", name="Invitation for support@example.com").wait_for()
     page.reload()
-    check_page(page, "Form already submitted or expired")
+    expect(page.get_by_text("no longer shown")).to_be_visible()
 
     page.goto("/members/invite")
     page.get_by_label("Email").fill("billing@example.com")

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.end_to_end.browser.navigation import open_tab
+from tests.end_to_end.browser.navigation import double_click, open_tab, slow_down
+from tests.end_to_end.browser.passkeys import age_sessions
 from tests.support.factories import enroll_tenant
 from tests.support.ports import free_port
 from tests.support.programs.chromium import STEP_MILLISECONDS
@@ -151,6 +153,25 @@ def test_sign_in_reauthenticate_and_sign_out(
     page.go_back()
     page.goto(f"{served.url}/account")
     page.wait_for_url(f"{served.url}/sign-in?next=/account")
+
+
+def test_double_clicks_confirm_an_action_once(
+    visit: Callable[[], Page], served: LiveServer, provider_driver: AtNpm | AtMock
+) -> None:
+    page = visit()
+    begin(page, served)
+    provider_driver.sign_in(page, "ops")
+    page.wait_for_url(f"{served.url}/device")
+    page.goto(f"{served.url}/members/invite")
+    age_sessions(served.database, timedelta(minutes=11))
+    page.get_by_label("Email").fill("new@example.com")
+    slow_down(page)
+    double_click(page.get_by_role("main").get_by_role("button", name="Invit"))
+    double_click(page.get_by_role("button", name="Confirm with"))
+    page.wait_for_url(lambda url: not url.startswith(served.url))
+    provider_driver.sign_in(page, "ops")
+    double_click(page.get_by_role("button", name="Invite member"))
+    expect(page.get_by_role("heading", level=1)).to_have_text("Invitation for new@example.com")
 
 
 @pytest.mark.parametrize(

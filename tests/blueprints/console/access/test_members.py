@@ -37,7 +37,7 @@ def admin(world: World, manager: Member) -> Browser:
 def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: Browser) -> None:
     base = world.state.settings.public_url
     admin.get("/members/invite")
-    response = admin.send("/members/invite", email="New@example.com", role="operator")
+    response = admin.submit("/members/invite", email="New@example.com", role="operator")
     assert response.headers["Cache-Control"] == "no-store"
     first = admin.page.one("p", id="link").text
     assert actions(world)[-2:] == [("member.invite", "done"), ("link.create", "done")]
@@ -47,7 +47,7 @@ def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: 
     path = next(a.attributes["href"] for a in admin.page.all("a") if a.text == "new@example.com")
     admin.get(path)
     assert "This member has not signed in yet." in admin.page.text
-    admin.send(f"{path}/invitation")
+    admin.submit(f"{path}/invitation")
     second = admin.page.one("p", id="link").text
     assert first.rpartition("/")[2] not in admin.answer.text
     assert Browser(world).get(first.removeprefix(base)).status_code == 404
@@ -55,7 +55,7 @@ def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: 
     new.get(path_in)
     token = new.page.one("input", name="csrf").attributes["value"]
     assert new.post(path_in, {"csrf": token}).status_code == 303
-    assert admin.post(f"{path}/invitation", {"csrf": admin.token()}).status_code == 404
+    assert admin.post(f"{path}/invitation", admin.open_form(path)).status_code == 404
     # Repeating the invitation changes nothing.
     count = len(audit_entries(world))
     form = {"csrf": admin.token(), "email": "new@example.com", "role": "tenant_admin"}

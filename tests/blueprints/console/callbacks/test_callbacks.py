@@ -290,17 +290,16 @@ def test_confirmation_completes_an_approval(webhook: CallbackSetup) -> None:
     member = make_member(webhook.world, role=Role.TENANT_ADMIN, email="second@example.com")
     browser = signed_in(webhook.world, member)
     webhook.world.pass_time(601)
-    form = {"csrf": browser.token(), "audit_reason": "agreed"}
-    browser.post(f"/callbacks/{callback_id}/approve", form)
+    browser.get(f"/callbacks/{callback_id}")
+    browser.send(f"/callbacks/{callback_id}/approve", audit_reason="agreed")
     reauthenticate(browser, member)
     assert webhook.row(callback_id).status == "active"
     assert "agreed" in audit_entries(webhook.world)[-1].reason
 
 
 def test_suspending_and_rejecting_need_no_recent_authentication(webhook: CallbackSetup) -> None:
-    callback_id = registered(webhook.agent)
+    callback_id = webhook.approve_new()
     form = {"csrf": webhook.admin.token(), "audit_reason": "agreed"}
-    webhook.admin.post(f"/callbacks/{callback_id}/approve", form)
     webhook.world.pass_time(601)
     for step, status in (("suspend", "suspended"), ("reject", "rejected")):
         webhook.admin.post(f"/callbacks/{callback_id}/{step}", form)

@@ -78,11 +78,11 @@ def test_bulk_cancel_shows_a_preview_and_starts_one_job(
         == 422
     )
     assert "No project in this tenant" in member.get("/events/cancel?project=typo").text
-    typo = {"csrf": member.token(), "audit_reason": "x", "producer": "typo"}
+    typo = {"csrf": member.token(), "audit_reason": "x", "sender": "typo"}
     assert member.post("/events/cancel", typo).status_code == 422
     member.get("/events/cancel?recipient=alice")
     assert "Cancel 2 events" in member.page.buttons()
-    form = member.page.form("/events/cancel", 1)
+    form = member.page.form("/events/cancel")
     assert member.post("/events/cancel", form).status_code == 422
     clicks = [member.post("/events/cancel", form | {"audit_reason": "Obsolete"}) for _ in range(2)]
     assert clicks[0].headers["Location"] == clicks[1].headers["Location"]

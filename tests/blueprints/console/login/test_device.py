@@ -160,10 +160,11 @@ def test_all_invalid_codes_get_the_same_page(world: World, browser: Browser, age
 
 
 def normalize_page(browser: Browser, code: str) -> str:
-    """Return the page's content without the submitted code and the request ID."""
+    """Return the page's content without the submitted code, the form's key and the request ID."""
     text = browser.answer.text.partition("<main")[2]
     typed = browser.page.one("input", name="user_code").attributes["value"]
-    for part in (f'value="{typed}"', browser.answer.headers["X-Request-Id"]):
+    form_key = browser.page.form("/device")["form_key"]
+    for part in (f'value="{typed}"', form_key, browser.answer.headers["X-Request-Id"]):
         text = text.replace(part, "")
     assert code[:64] == typed
     return text

@@ -91,7 +91,7 @@ def test_host_with_a_private_address_names_the_setting(
     assert len(network.waited) == 1, "the response time must not reveal the cause"
 
 
-def test_invalid_values_are_explained_but_not_repeated(member: Browser) -> None:
+def test_errors_explain_invalid_values_without_repeating_them(member: Browser) -> None:
     for field, value, expected in (
         ("url", "https://192.168.1.5/secret-topic", "RESTANTE_EGRESS_ALLOW"),
         ("url", "http://ntfy.example.com/secret-topic", "https://"),
@@ -103,7 +103,8 @@ def test_invalid_values_are_explained_but_not_repeated(member: Browser) -> None:
         response = member.submit(SAVE, **{"format": "ntfy", "url": URL, field: value})
         assert response.status_code == 422
         assert expected in member.page.one("p", id=f"error-{field}").text
-        assert "secret-" not in response.text
+        assert "secret-" not in member.page.text
+        assert "secret-token" not in response.text
 
 
 def test_tests_are_rate_limited(

@@ -153,6 +153,7 @@ def test_confirmation_completes_the_saved_form(
     present(browser, key, location)
     assert browser.cookie() != previous
     browser.follow()
+    browser.follow()
     assert browser.heading == "Invitation for new@example.com"
 
 
@@ -215,7 +216,7 @@ def test_challenge_works_once(world: World, key: Authenticator) -> None:
     form = PasskeyForm.open(visitor, "/sign-in")
     credential = key.get(form.fetch_options())
     assert form.submit(credential).status_code == 303
-    form.submit(credential)
+    PasskeyForm.open(visitor, "/sign-in").submit(credential)
     assert refusal(visitor) == PasskeyFailure.CHALLENGE
 
 
@@ -337,7 +338,7 @@ def test_passkey_can_be_renamed_and_removed(
 
 def create_recovery_link(browser: Browser, member: Member) -> str:
     browser.get(f"/members/{member.public_id}")
-    browser.send(f"/members/{member.public_id}/recovery")
+    browser.submit(f"/members/{member.public_id}/recovery")
     return browser.page.one("p", id="link").text.removeprefix(ORIGIN)
 
 
@@ -371,10 +372,10 @@ def test_recovery_link_is_shown_once_and_expires(world: World, browser: Browser)
     path = f"/members/{member.public_id}/recovery"
     browser.get(f"/members/{member.public_id}")
     form = browser.page.form(path)
-    browser.post(path, form)
+    location = browser.post(path, form).location
+    browser.follow()
     link = browser.page.one("p", id="link").text.removeprefix(ORIGIN)
-    assert browser.post(path, form).status_code == 303
-    assert "already created" in browser.follow().text
+    assert "no longer shown" in browser.get(location).text
     assert link not in browser.answer.text
     assert Browser(world).get(link).status_code == 200
     world.pass_time(3601)
@@ -387,7 +388,7 @@ def test_links_end_with_their_creators_access(world: World, browser: Browser, ac
     creator = make_member(world, role=Role.TENANT_ADMIN, email="former-admin@example.com")
     creator_browser, visitor = signed_in(world, creator), Browser(world)
     creator_browser.get("/members/invite")
-    creator_browser.send("/members/invite", email="new@example.com", role="tenant_admin")
+    creator_browser.submit("/members/invite", email="new@example.com", role="tenant_admin")
     invitation = creator_browser.page.one("p", id="link").text.removeprefix(ORIGIN)
     links = (invitation, create_recovery_link(creator_browser, member))
     assert [visitor.get(link).status_code for link in links] == [200, 200]

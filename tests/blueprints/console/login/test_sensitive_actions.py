@@ -139,7 +139,8 @@ def test_replay_back_and_second_tab_do_not_repeat_the_action(
     url = submit(browser, path)
     first_tab, second_tab = PasskeyForm.open(browser, url), PasskeyForm.open(browser, url)
     assert confirm(first_tab, key) == 303
-    assert browser.post(path, browser.last_form).status_code == 404
+    result = browser.answer.location
+    assert browser.post(path, browser.last_form).location == result
     assert confirm(second_tab, key) == 404
     browser.get(url)
     assert browser.follow().status_code == 404
@@ -151,7 +152,7 @@ def test_form_that_was_sent_twice_is_completed_once(
 ) -> None:
     path, before = f"/inboxes/{agent.id}/credentials/secret", count_secrets(world)
     tabs = [PasskeyForm.open(browser, submit(browser, path, form_key="same")) for _ in range(2)]
-    assert [confirm(tab, key) for tab in tabs] == [303, 303]
+    assert [confirm(tab, key) for tab in tabs] == [303, 404]
     assert count_secrets(world) == before + 1
 
 
@@ -161,7 +162,7 @@ def test_confirmation_does_not_complete_a_thiefs_form(
     form = PasskeyForm.open(browser, invite(browser, "friend@example.com"))
     link = invite(thief, "thief@example.com")
     stolen = PasskeyForm.open(thief, link).fields
-    assert confirm(form, key) == 200
+    assert confirm(form, key) == 303
     present(browser, key, CONFIRM)
     browser.get(link)
     assert browser.follow().status_code == 200
@@ -199,7 +200,7 @@ def test_confirmed_form_needs_its_csrf_token_url_and_session(
     other = signed_in(world, member)
     assert other.post(INVITE, fields | {"csrf": other.token()}).status_code == 404
     assert list_invited(world) == []
-    assert browser.post(INVITE, fields | {"email": "other@example.com"}).status_code == 200
+    assert browser.post(INVITE, fields | {"email": "other@example.com"}).status_code == 303
     assert list_invited(world) == ["friend@example.com"]
 
 
@@ -250,13 +251,11 @@ def test_form_with_an_undeclared_field_is_not_saved(browser: Browser) -> None:
     assert "saved_form" not in form.fields
 
 
-def test_saved_path_cannot_lead_to_another_action(
-    browser: Browser, thief: Browser, agent: Caller
-) -> None:
+def test_saved_path_cannot_lead_to_another_action(browser: Browser, thief: Browser) -> None:
     """Browsers read a backslash as a slash, and do not send what follows `#`."""
     thief_form = {"csrf": thief.token(), "description": "harmless"}
     browser.world.pass_time(3_600)
-    path = f"/inboxes/{agent.id}%5Ccredentials%5Csecret%23/settings"
+    path = "/projects/..%5Cmembers%5Cinvite%23"
     link = thief.post(path, thief_form).location.partition("next=")[2]
     member = browser.world.state.database.run(lambda s: s.scalars(select(Member)).one())
     victim = signed_in(browser.world, member)
@@ -347,7 +346,8 @@ def test_revoking_ones_own_passkeys_is_completed(
 def test_erasure_is_started_and_stopped_with_a_confirmation_each(
     world: World, browser: Browser, key: Authenticator, agent: Caller
 ) -> None:
-    browser.post(f"/inboxes/{agent.id}/remove", {"csrf": browser.token(), "typed": "anna"})
+    browser.get(f"/inboxes/{agent.id}/remove")
+    browser.send(f"/inboxes/{agent.id}/remove", typed="anna")
     url = submit(browser, f"/inboxes/{agent.id}/erase", typed="anna", audit_reason="Asked for")
     assert confirm(PasskeyForm.open(browser, url), key) == 303
     job_url = browser.answer.location

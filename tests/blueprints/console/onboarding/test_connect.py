@@ -18,6 +18,7 @@ def test_secret_is_created_once_and_shown_once(world: World, admin: Browser, ali
     form = admin.page.form(path) | {"client": "curl"}
     assert "RESTANTE_CLIENT_SECRET=rst_" in admin.post(path, form, follow_redirects=True).text
     assert admin.page.one("input", name="client", checked="").attributes["value"] == "curl"
+    world.pass_time(61)
     assert "no longer shown" in admin.post(path, form, follow_redirects=True).text
     assert "rst_" not in admin.answer.text
     assert admin.send(path).status_code == 409, "an agent can have two secrets"

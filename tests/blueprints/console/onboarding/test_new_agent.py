@@ -74,8 +74,8 @@ def test_double_submit_creates_one_agent_and_one_secret(world: World, admin: Bro
     admin.get(PATH)
     form = admin.page.form(PATH) | {"name": "packer", "project": "main"}
     pages = [admin.post(PATH, form, follow_redirects=True).text for _ in range(2)]
-    assert ["no longer shown" in page for page in pages] == [False, True]
-    assert "rst_" not in admin.answer.text
+    first, second = (set(re.findall(r"rst_[\w-]+", page)) for page in pages)
+    assert first == second != set()
     assert count_credentials(world) == 1
 
 

@@ -56,6 +56,6 @@ def test_edit_is_confirmed_and_a_late_edit_is_shown_again(
     person.follow()
     assert "You answered the previous question with an edited proposal." in person.page.text
     assert alice.get(f"events/{event_id}").json["result"]["value"] == {"<i>": "Hi", "amount": 100}
-    late = reply(person, event_id, **form | {"field-0": "A long letter"})
+    late = reply(person, event_id, **form | {"field-0": "A long letter", "form_key": "other tab"})
     assert late.status_code == 409
     assert "A long letter" in late.text

@@ -35,9 +35,8 @@ def test_generated_secret_works_and_is_shown_once(
     form = admin.page.form(path)
     admin.post(path, form, follow_redirects=True)
     secret = admin.page.one("p", id="generated-secret").text
-    assert "no longer shown" in admin.post(path, form, follow_redirects=True).text, (
-        "a double click must not replace it"
-    )
+    assert secret in admin.post(path, form, follow_redirects=True).text
+    assert "no longer shown" in admin.get(admin.answer.request.full_path).text
     assert secret not in admin.answer.text + admin.get(f"/sources/{source_id}").text
     assert "old secret" not in admin.page.text
     assert secret not in dump_database(world)

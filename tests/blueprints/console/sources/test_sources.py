@@ -146,7 +146,7 @@ def test_edit_keeps_other_changes_and_reports_conflicts(
 ) -> None:
     path = f"/sources/{make_source(world, alice, types=['push'])}/edit"
     admin.get(path)
-    stale = {**admin.page.form(path), "project": "main"}
+    stale = {**admin.page.form(path), "project": "main", "form_key": ""}  # As in several tabs.
     assert admin.post(path, {**stale, "recipients": "bob"}).status_code == 303
     assert admin.post(path, {**stale, "types": ""}).status_code == 303
     admin.follow()

@@ -88,6 +88,14 @@ class Browser:
         """Return the session's CSRF token."""
         return parse(self.get("/account").text).form("/sign-out")["csrf"]
 
+    def open_form(self, page: str) -> dict[str, str]:
+        """Open a page, and return the CSRF token and the shown values that its forms carry."""
+        fields = {"csrf": self.token()}
+        self.get(page)
+        if shown := self.page.all("input", name="shown_values"):
+            fields["shown_values"] = shown[0].attributes["value"]
+        return fields
+
     def cookie(self, name: str = SESSION) -> str | None:
         found = self.client.get_cookie(name, domain=self.host)
         return None if found is None else found.value

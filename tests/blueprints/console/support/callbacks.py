@@ -51,7 +51,7 @@ class CallbackSetup:
 
     def does(self, callback_id: str, step: str, audit_reason: str = "agreed") -> Any:
         """Submit a callback action as the admin and return the response."""
-        form = {"csrf": self.admin.token(), "audit_reason": audit_reason}
+        form = self.admin.open_form(f"/callbacks/{callback_id}") | {"audit_reason": audit_reason}
         return self.admin.post(f"/callbacks/{callback_id}/{step}", form)
 
     def approve_new(self, **config: Any) -> str:

@@ -22,8 +22,8 @@ INPUT = {
     "/platform/tenants": {"name": "twice"},
     "/projects": {"slug": "twice"},
     "/questions/inboxes/new": {"name": "twice-asked"},
-    "/schedules/new": {"recipient": "night-batch", "name": "twice"},
-    "/services/new": {"name": "twice-served"},
+    "/schedules/new": {"recipient": "night-batch", "name": "twice", "payload": "Hello"},
+    "/services/new": {"name": "twice-served", "grant": "agent:billing:publish"},
     "/sources/new": {"name": "twice", "recipients": "night-batch", "project": "billing"},
 }
 """What the forms need in addition to their defaults, on a seeded server."""
@@ -128,9 +128,10 @@ def reopen(browser: Browser, form: Form) -> Form | None:
 
 
 def fill_in(form: Form) -> dict[str, Any]:
-    """Return the fields of a form with valid input."""
+    """Return the input that makes a form valid."""
     reason = {"audit_reason": "A reason"} if "audit_reason" in form.list_text_fields() else {}
-    return form.read() | reason | INPUT.get(form.rule, {})
+    count = {"typed": form.read()["total"][0]} if form.rule == "/quarantine/discard" else {}
+    return reason | count | INPUT.get(form.rule, {})
 
 
 def _find_rule(app: Flask, action: str) -> Any:

@@ -108,7 +108,7 @@ def test_service_is_created_and_its_secret_shown_once(world: World, admin: Brows
     response = admin.submit(f"/services/{service_id}/credentials")
     second = admin.page.one("p", id="client-secret").text
     assert second != caller.secret
-    full = admin.post(f"/services/{service_id}/credentials", {"csrf": admin.token()})
+    full = admin.post(f"/services/{service_id}/credentials", admin.last_form | {"form_key": "new"})
     assert full.status_code == 409
     assert "Revoke one first" in admin.page.text
     revokes = [f.attributes.get("action", "") for f in admin.page.all("form")]

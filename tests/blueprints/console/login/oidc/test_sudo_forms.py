@@ -46,6 +46,7 @@ def test_link_completes_the_saved_form(
     assert "example" not in location
     assert ("member.invite", "done") not in actions(world)[-1:], "the action has not run yet"
     reauthenticate(stale_browser, operator)
+    stale_browser.follow()
     assert stale_browser.heading == "Invitation for new@example.com"
 
 
@@ -112,7 +113,9 @@ def test_form_is_restored_after_oidc_reauthentication(visitor: Visitor, world: W
         "the provider's redirect completes nothing"
     )
     confirmation = page.form(INVITE)["saved_form"]
-    assert "Invitation for" in visitor.post(INVITE, saved_form=confirmation).text
+    assert (
+        "Invitation for" in visitor.get(visitor.post(INVITE, saved_form=confirmation).location).text
+    )
     assert visitor.post(INVITE, saved_form=confirmation).status_code == 404
 
 
