@@ -72,7 +72,7 @@ def confirm(session: Session) -> ResponseReturnValue:
 
 def _name_agent(session: Session, fields: Mapping[str, str]) -> dict[str, str]:
     """Name the chosen agent. The code is not looked up, because a wrong one would not be counted."""
-    agent_id = fields.get("agent", _NEW_AGENT)
+    agent_id = fields.get("agent", "")
     return {} if agent_id == _NEW_AGENT else name_targets(session, {"agent_id": agent_id})
 
 
@@ -84,7 +84,7 @@ def _name_agent(session: Session, fields: Mapping[str, str]) -> dict[str, str]:
         [
             Value("user_code", "Code on the device"),
             *(value for value in new_agent.FORM_VALUES if value.name != "scope"),
-            Value("scope", "Scopes of this login"),
+            Value("scope", "Scopes of this login", default="All that the device requests"),
         ],
         hidden=["agent", "same", "shown"],
         targets=_name_agent,
