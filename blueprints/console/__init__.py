@@ -85,6 +85,7 @@ def install(app: Flask) -> None:
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,
         build_list_url=return_link.build_list_url,
+        describe_time_range=filter_bar.describe_time_range,
         filter_labels=FILTER_LABELS,
         providers=PROVIDERS,
         actor_labels=audit.ACTOR_LABELS,

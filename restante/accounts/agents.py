@@ -19,7 +19,7 @@ from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
 from restante.accounts.names import ME
 from restante.accounts.projects import load_projects
-from restante.accounts.tenants import MAX_PENDING, check_server_limit
+from restante.accounts.tenants import check_server_limit
 from restante.accounts.throttle import notify_agent
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import ValidationFailed
@@ -121,8 +121,6 @@ MAX_CLAIMS_PER_HOUR = 1_000_000_000
 MIN_WAIT_SECONDS, MAX_WAIT_SECONDS = 300, 30 * 86_400
 _LIMIT_RANGES = {
     "max_claims_per_hour": (1, MAX_CLAIMS_PER_HOUR),
-    "max_in_flight": (1, MAX_IN_FLIGHT),
-    "max_pending": (1, MAX_PENDING),
     "max_wait_seconds": (MIN_WAIT_SECONDS, MAX_WAIT_SECONDS),
 }
 
@@ -254,6 +252,7 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
         raise ValidationFailed.at(
             "",
             "must include at least one of description, capabilities, a2a, answered_by, "
+            "max_in_flight, max_pending, "
             f"{', '.join(_LIMIT_RANGES)}",
         )
     checked = dict(changes)

@@ -67,8 +67,10 @@ def check_slug(slug: str) -> str:
     return slug
 
 
+_MAX_NAMESAKES = 100
+_CALLBACK_OF = "callback of "
 _CALLBACK_NAME = (
-    select("callback of " + Client.name)
+    select(_CALLBACK_OF + Client.name)
     .where(Client.principal_id == Callback.agent_id)
     .scalar_subquery()
 )
@@ -141,17 +143,21 @@ def derive_unknown_id(name: str) -> bytes:
     return hashlib.sha256(name.encode()).digest()[:16]
 
 
-def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None:
-    """Return the public id of the member, else agent, else service with this email or name."""
-    row_id = session.scalar(
-        select(Member.member_id).filter_by(tenant_id=tenant_id, email=name.lower())
-    )
-    if row_id is not None:
-        return encode_id(Prefix.MEMBER, row_id)
-    for kind in CLIENT_KINDS:
-        if (row_id := find_client_id(session, tenant_id, kind, name)) is not None:
-            return encode_id(kind.prefix, row_id)
-    return None
+def find_ids_by_name(session: Session, tenant_id: bytes, name: str) -> list[str]:
+    """Return the public ids to which `display_names` gives this name. Case is ignored in an address."""
+    public_ids = [
+        encode_id(kind.prefix, row_id)
+        for kind in CLIENT_KINDS
+        if (row_id := find_client_id(session, tenant_id, kind, name)) is not None
+    ]
+    for (prefix, *_), tenant_column, id_column, name_column in _NAME_SOURCES:
+        is_possible = prefix is not Prefix.CALLBACK or name.startswith(_CALLBACK_OF)
+        if prefix is not Prefix.AGENT and is_possible:
+            wanted = name.lower() if prefix is Prefix.MEMBER else name
+            query = select(id_column).where(tenant_column == tenant_id, name_column == wanted)
+            found = session.scalars(query.order_by(id_column.desc()).limit(_MAX_NAMESAKES))
+            public_ids += [encode_id(prefix, row_id) for row_id in found]
+    return public_ids
 
 
 def find_client_id(

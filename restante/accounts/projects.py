@@ -48,13 +48,17 @@ def create_project(
     backoff: Mapping[str, float] | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> Project:
-    """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
+    """Create a project, without a permission check.
+
+    Raises:
+        ValidationFailed: The slug is invalid or taken, even with other upper and lower case.
+    """
     check_slug(slug)
     caps.lock_tenant_row(session, tenant_id)
     existing = load_projects(session, tenant_id)
-    if slug in existing:
+    if taken := [other for other in existing if other.lower() == slug.lower()]:
         raise ValidationFailed.at(
-            "/slug", f"must be unique, but the project {slug!r} already exists"
+            "/slug", f"must be unique, but the project {taken[0]!r} already exists"
         )
     caps.PROJECTS.reserve(session, tenant_id, Project.__table__)
     project = Project(

@@ -221,13 +221,13 @@ def change_settings(session: Session, admin: AdminCaller, changes: Mapping[str, 
 
 
 def check_server_limit(session: Session, name: str, value: int | None) -> None:
-    """Raise ValidationFailed if a `max_pending` or `max_in_flight` is above the server's value."""
+    """Raise ValidationFailed unless a `max_pending` or `max_in_flight` is from 1 to the server's."""
     maximum = getattr(context(session).limits, name)
-    if value is not None and value > maximum:
+    if value is not None and not 1 <= value <= maximum:
         raise ValidationFailed.at(
             f"/{name}",
-            f"must be at most {maximum}, but is {value}. A tenant can lower the server's limit "
-            f"(RESTANTE_{name.upper()}), but cannot raise it",
+            f"must be between 1 and {maximum:,}, but is {value:,}. A tenant can lower the server's "
+            f"limit (RESTANTE_{name.upper()}), but cannot raise it",
         )
 
 
@@ -250,9 +250,4 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
         if not set(checked["protocols"]) <= set(AgentProtocol):
             raise ValidationFailed.at("/protocols", "must contain only mcp and a2a")
         checked["protocols"] = select_protocols(checked["protocols"])
-    max_pending = checked.get("max_pending")
-    if max_pending is not None and not 1 <= max_pending <= MAX_PENDING:
-        raise ValidationFailed.at(
-            "/max_pending", f"must be between 1 and {MAX_PENDING}, or null for no tenant-wide limit"
-        )
     return checked

@@ -22,6 +22,9 @@ from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.search_steps import Position, Resume, Scan, SearchPage, search_page
 
+Names = str | tuple[str, ...]
+"""An actor or a target, or several of which any may match."""
+
 
 @dataclass(frozen=True, slots=True)
 class ChainedEntry:
@@ -39,8 +42,9 @@ class ChainedEntry:
 
 class _Filter(NamedTuple):
     action: str | None = None
-    actor: str | None = None
-    target: str | None = None
+    actor: Names | None = None
+    actor_kind: str | None = None
+    target: Names | None = None
     since: datetime | None = None
     until: datetime | None = None
 
@@ -52,20 +56,22 @@ def list_entries(
     limit: int,
     token: str | None = None,
     action: str | None = None,
-    actor: str | None = None,
-    target: str | None = None,
+    actor: Names | None = None,
+    actor_kind: str | None = None,
+    target: Names | None = None,
     since: datetime | None = None,
     until: datetime | None = None,
 ) -> Page[AuditEntry]:
     """Return a page of a tenant's entries, newest first. The caller must check permissions.
 
     A `tenant_id` of None selects the platform's entries. `since` is inclusive and `until` is
-    exclusive, both in UTC. Filters that are None are not applied.
+    exclusive, both in UTC. Filters that are None are not applied. `actor_kind` selects the actors
+    of that kind that have no id.
 
     Raises:
         PageTokenInvalid: The token was not issued for this tenant and these filters.
     """
-    filters = _Filter(action=action, actor=actor, target=target, since=since, until=until)
+    filters = _Filter(action, actor, actor_kind, target, since, until)
     scan = _build_scan(session, tenant_id, filters)
     if token is not None:
         scan = replace(scan, upper=None)  # The token's position takes its place.
@@ -105,10 +111,15 @@ def _build_scan(session: Session, tenant_id: bytes | None, filters: _Filter) -> 
     """Return a scan of the index of the most selective filter. The others are its conditions."""
     chain_id = tenant_id or PLATFORM_CHAIN_ID
     conditions: dict[str, ColumnElement[bool]] = {}
-    if filters.target is not None:
-        conditions["target"] = AuditEntry.target == filters.target
-    if filters.actor is not None:
-        conditions["actor_id"] = AuditEntry.actor_id == filters.actor
+    unindexed: list[ColumnElement[bool]] = []
+    for field, names in ((AuditEntry.target, filters.target), (AuditEntry.actor_id, filters.actor)):
+        if isinstance(names, str):
+            conditions[field.key] = field == names
+        elif names is not None:  # An index has the entries of several names in no common order.
+            unindexed.append(field.in_(names))
+    if filters.actor_kind is not None:
+        conditions["actor_id"] = AuditEntry.actor_id.is_(None)
+        unindexed.append(AuditEntry.actor_kind == filters.actor_kind)
     if filters.action is not None:
         # Hashes cover the words of an entry, so older entries still call a member an operator.
         spellings = {str(filters.action), re.sub(r"^member\.", "operator.", filters.action)}
@@ -132,7 +143,7 @@ def _build_scan(session: Session, tenant_id: bytes | None, filters: _Filter) -> 
         lower=lower,
         upper=upper,
         # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
-        conditions=[condition.is_(True) for condition in conditions.values()],
+        conditions=[condition.is_(True) for condition in (*conditions.values(), *unindexed)],
         order=("extra",),
     )
 

@@ -20,7 +20,7 @@ from restante.lifecycle import RECIPIENT_REMOVED
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
-from restante.schedules.offboarding import pause_schedules
+from restante.schedules.offboarding import pause_schedules, pause_schedules_to
 
 _ACTIONS: Mapping[tuple[PrincipalKind, ClientStatus], Action] = {
     (PrincipalKind.AGENT, ClientStatus.ACTIVE): Action.AGENT_ENABLE,
@@ -45,8 +45,8 @@ def set_status(
 
     Disabling and removal pause the client's schedules, and enabling does not resume them. Removal
     also revokes its credentials, ends its grants, webhooks and room memberships, and starts a job
-    that cancels an agent's events. Its name stays taken, because events refer to it. If the client
-    already has the status, nothing is changed or audited.
+    that cancels an agent's events, and pauses the schedules that send to it. Its name stays taken,
+    because events refer to it. If the client already has the status, nothing is changed or audited.
 
     Raises:
         NotFound: The client does not exist, or it is removed and `status` is another status.
@@ -63,6 +63,8 @@ def set_status(
     save_client_status(session, client, status)
     if status is not ClientStatus.ACTIVE:
         pause_schedules(session, admin, client.public_id)
+    if removes_agent:
+        pause_schedules_to(session, admin, client)
     if status is ClientStatus.REMOVED:
         release_rooms(session, admin.tenant_id, client.id, client.public_id)
         remove_agent_callbacks(session, admin.tenant_id, client.id)

@@ -22,6 +22,7 @@ from sqlalchemy import Row, bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante import errors
+from restante.accounts.names import display_names
 from restante.audit.chain import record
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
 from restante.ids import Prefix, encode_id
@@ -60,6 +61,7 @@ EXPECTED_ERRORS = (errors.InboxFull, *_PAUSING_ERRORS)
 
 _NO_MORE_OCCURRENCES = "The cron expression has no further occurrence. Delete the schedule."
 _MAX_LISTED_AGENTS = 5
+_MAX_NAME_LENGTH = 48
 
 
 class Occurrence(NamedTuple):
@@ -148,7 +150,7 @@ def record_failure(session: Session, occurrence: Occurrence, error: Exception) -
 
     The delay grows with the time that the occurrence is overdue.
     """
-    reason = _explain(error)[:MAX_REASON_CHARACTERS]
+    reason = _explain(session, occurrence.tenant_id, error)[:MAX_REASON_CHARACTERS]
     if isinstance(error, _PAUSING_ERRORS):
         statement = _UPDATE_UNCHANGED.values(
             next_at=None, due_at=None, paused_reason=reason, delayed_reason=None
@@ -254,7 +256,7 @@ def _record_pause(session: Session, occurrence: Occurrence, reason: str) -> None
     record_metric(session, EngineMetric.SCHEDULE_TRIED, "paused")
 
 
-def _explain(error: Exception) -> str:
+def _explain(session: Session, tenant_id: bytes, error: Exception) -> str:
     """Return why an occurrence was not published, and what to do about it."""
     match error:
         case errors.NotFound():
@@ -267,8 +269,8 @@ def _explain(error: Exception) -> str:
         case errors.RecipientRefused():
             return (
                 "A recipient or the reply_to agent is removed or has no access to the project: "
-                f"{_list_agents(error)}. Restore its access and resume the schedule, or change the "
-                "schedule's event first."
+                f"{_list_agents(session, tenant_id, error)}. If it still exists, restore its access "
+                "and resume the schedule. Otherwise, delete the schedule and create a new one."
             )
         case errors.ValidationFailed():
             problem = error.members["errors"][0]
@@ -278,8 +280,8 @@ def _explain(error: Exception) -> str:
             )
         case errors.InboxFull() if error.members["recipients"]:
             return (
-                f"A recipient's inbox is full: {_list_agents(error)}. The occurrence is published "
-                "when the inbox has room."
+                f"A recipient's inbox is full: {_list_agents(session, tenant_id, error)}. The "
+                "occurrence is published when the inbox has room."
             )
         case errors.InboxFull():
             return (
@@ -289,10 +291,16 @@ def _explain(error: Exception) -> str:
     return "A server error prevented publishing. The server has logged it and keeps trying."
 
 
-def _list_agents(error: errors.InboxFull | errors.RecipientRefused) -> str:
+def _list_agents(
+    session: Session, tenant_id: bytes, error: errors.InboxFull | errors.RecipientRefused
+) -> str:
     agent_ids = error.members["recipients"]
     more = len(agent_ids) - _MAX_LISTED_AGENTS
-    return ", ".join(agent_ids[:_MAX_LISTED_AGENTS]) + (f" and {more} more" if more > 0 else "")
+    listed = agent_ids[:_MAX_LISTED_AGENTS]
+    names = display_names(session, tenant_id, listed)
+    return ", ".join(names.get(id_, id_)[:_MAX_NAME_LENGTH] for id_ in listed) + (
+        f" and {more} more" if more > 0 else ""
+    )
 
 
 def _identify(occurrence: Occurrence) -> dict[str, Any]:

@@ -41,6 +41,12 @@ def store_template(schedule: Schedule, publication: Publication) -> None:
     schedule.occurrence_bytes = len(publication.recipients) * event_bytes
 
 
+def names_agent(event_fields: bytes, agent_id: bytes) -> bool:
+    """Return whether an agent is a recipient or the `reply_to` of a stored publication."""
+    fields = orjson.loads(event_fields)
+    return agent_id.hex() in (*fields["recipients"], fields["reply_to"])
+
+
 def load_template(row: Row[Any]) -> Publication:
     """Return the publication that `store_template` stored."""
     fields = orjson.loads(row.event_fields)

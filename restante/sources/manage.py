@@ -198,6 +198,13 @@ def list_sources(
     return page.map(lambda row: row[0])
 
 
+def list_sources_of(session: Session, admin: AdminCaller, agent_id: str) -> list[Source]:
+    """Return the sources that have the agent with this public id as a recipient, sorted by name."""
+    admin.require(Permission.SOURCES_READ)
+    query = select(Source).filter_by(tenant_id=admin.tenant_id).order_by(Source.name)
+    return [source for source in session.scalars(query) if agent_id in source.recipients]
+
+
 def load_receiving_source(session: Session, source_id: bytes) -> Source:
     """Return the source that a delivery is addressed to. Raises NotFound or TenantSuspended."""
     rules = select(Tenant.redacted_paths).where(Tenant.tenant_id == Source.tenant_id)

@@ -51,6 +51,7 @@ class Scan:
         conditions: The rest of the filter.
         order: The names of the fields of `Position` by which the index is sorted.
         is_short: The caller knows that one step covers all rows.
+        others: Matches that the caller has found in another table. The steps merge them in.
     """
 
     list_key: tuple[str, ...]
@@ -62,6 +63,7 @@ class Scan:
     order: tuple[str, ...] = ("at", "id")
     descending: bool = True
     is_short: bool = False
+    others: Sequence[Position] = ()
 
     def select_after(self, after: Position | None, last: Position | None = None) -> AnySelect:
         """Select the rows that follow `after` up to `last`, in order and without the `conditions`."""
@@ -93,12 +95,24 @@ class Scan:
 
     def precedes(self, one: Position, other: Position) -> bool:
         """Return whether `one` comes before `other` in the list."""
-        first, second = self._get_sort_key(one), self._get_sort_key(other)
+        first, second = self._rank(one), self._rank(other)
         return first > second if self.descending else first < second
 
     def sort(self, positions: Iterable[Position]) -> list[Position]:
         """Return the distinct positions in the order of the list."""
-        return sorted(set(positions), key=self._get_sort_key, reverse=self.descending)
+        return sorted(set(positions), key=self._rank, reverse=self.descending)
+
+    def list_others(self, after: Position | None, last: Position | None) -> list[Position]:
+        """Return the `others` that follow `after` up to `last`."""
+        return [
+            position
+            for position in self.others
+            if (after is None or self.precedes(after, position))
+            and (last is None or not self.precedes(last, position))
+        ]
+
+    def _rank(self, position: Position) -> list[Any]:
+        return [*self._get_sort_key(position), position.id]  # The `others` can share a sort key.
 
     def _get_sort_key(self, values: Iterable[Any]) -> list[Any]:
         by_name = dict(zip(Position._fields, values, strict=False))
@@ -179,6 +193,8 @@ def read_step(session: Session, scan: Scan, *, after: Position | None, limit: in
         query, last = scan.select_after(after), None
     rows = session.execute(query.where(*scan.conditions).limit(limit + 1))
     matches = [Position(*row) for row in rows]
+    if others := scan.list_others(after, last):
+        matches = scan.sort([*matches, *others])
     if len(matches) > limit:
         return Step(matches[:limit], matches[limit - 1])
     return Step(matches, last, reached_limit=last is not None)
@@ -275,7 +291,8 @@ def _load_state(session: Session, scan: Scan, values: Any) -> _State:
     matches = []
     if ids:
         rows = session.execute(scan.select_by_ids(map(bytes.fromhex, ids)).where(*scan.conditions))
-        matches = scan.sort(Position(*row) for row in rows)
+        others = [position for position in scan.others if position.id.hex() in ids]
+        matches = scan.sort([*(Position(*row) for row in rows), *others])
     covered = (covered_from, covered_to) if covered_from else None
     return _State(
         matches=matches, first=first, position=position, covered=covered, searched=searched

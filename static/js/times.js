@@ -71,11 +71,11 @@
     isLocal: useLocalTime,
     format: (instant, format) => formatTime(instant, format, !useLocalTime()),
   };
-  zoneSwitch.addEventListener("click", (event) => {
+  zoneSwitch?.addEventListener("click", (event) => {
     const button = event.target.closest("button");
     if (button) setZone(button.value);
   });
-  zoneSwitch.hidden = false;
+  if (zoneSwitch) zoneSwitch.hidden = false;
   document.addEventListener("restante:render-times", render);
   document.addEventListener("restante:toggle-time-zone", () => setZone(useLocalTime() ? "utc" : "local"));
   if (useLocalTime()) render();

@@ -23,6 +23,16 @@ def pair_with_labels(values: Iterable[str]) -> list[tuple[str, str]]:
     return [(str(value), str(value)) for value in values]
 
 
+def describe_time_range(since: str | None, until: str | None) -> str:
+    """Return a range such as `from 2031-05-01 07:30 UTC`. An age, such as 3d, stays as it is."""
+    ends = {word: text for word, text in (("from", since), ("until", until)) if text}
+    words = [
+        f"{word} {format_datetime_field(text).replace('T', ' ') or text}"
+        for word, text in ends.items()
+    ]
+    return " ".join(words) + (" UTC" if any(map(parse_datetime, ends.values())) else "")
+
+
 def format_datetime_field(text: str) -> str:
     """Format a time for a `datetime-local` input. Return "" for other text, such as a date or an age."""
     at = parse_datetime(text)

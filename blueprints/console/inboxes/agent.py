@@ -39,6 +39,8 @@ from restante.reporting.inboxes.overviews import (
     list_streams,
     read_inbox,
 )
+from restante.schedules.offboarding import list_dependent_schedules
+from restante.sources.manage import list_sources_of
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
@@ -286,6 +288,8 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         grants=len(get_grants(session, inbox.agent.id)),
         credentials=len(credentials.items),
         callbacks=len(callbacks.items),
+        schedules=list_dependent_schedules(session, inbox.agent),
+        sources=list_sources_of(session, admin, inbox.agent.public_id),
         reason=request.form.get("audit_reason", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
     )

@@ -65,8 +65,8 @@ class AgentForm(EditForm):
 
     description = TextField(optional=True)
     capabilities = CapabilitiesField()
-    max_in_flight = LimitField(optional=True)
-    max_pending = LimitField(optional=True)
+    max_in_flight = WholeNumberField(optional=True)
+    max_pending = WholeNumberField(optional=True)
     max_claims_per_hour = LimitField(optional=True)
     max_wait_seconds = WaitField(optional=True)
 

@@ -96,7 +96,7 @@ def show_payloads() -> Response:
         page, payloads = results.page, results.payloads
     else:
         page = run_transaction(lambda session: _list_events(session, selection))
-        payloads = read_payloads(database, admin, selection.filter, page, max_bytes=_PREVIEW_BYTES)
+        payloads = read_payloads(database, admin, page, max_bytes=_PREVIEW_BYTES)
     context: dict[str, Any] = {
         "text": text,
         "wanted": query.value,

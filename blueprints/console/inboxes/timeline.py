@@ -198,7 +198,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         at=event.created_at,
         actor=producer["id"] if producer["kind"] == "member" else producer["name"],
     )
-    if event.available_at - event.created_at > timedelta(seconds=1):
+    ended_early = event.finished_at is not None and event.finished_at < event.available_at
+    if event.available_at - event.created_at > timedelta(seconds=1) and not ended_early:
         yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)

@@ -33,6 +33,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.schedules import manage
 from restante.schedules.cron import Recurrence, explain_expression, load_zone
+from restante.storage.clock import database_now
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("schedules", __name__)
@@ -214,7 +215,10 @@ def _render_schedule(
     admin = current_user.admin
     schedule = manage.get_schedule(session, admin, _decode(schedule_id))
     recurrence = Recurrence(schedule.cron, schedule.timezone)
-    times = recurrence.list_from(schedule.next_at, OCCURRENCES_SHOWN) if schedule.next_at else []
+    first = schedule.next_at or recurrence.find_unpublished(
+        database_now(session), schedule.last_published_at
+    )
+    times = recurrence.list_from(first, OCCURRENCES_SHOWN) if first else []
     publication = manage.load_publication(session, schedule)
     recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
     return render_form(

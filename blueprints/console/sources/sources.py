@@ -23,6 +23,7 @@ from blueprints.console.common.forms import FormError, field_errors, paging
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
+from blueprints.console.sources.sample_request import build_test_request
 from restante.accounts.names import find_agent_id_by_name
 from restante.dismissals import ALERT_LIFETIME
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
@@ -169,10 +170,12 @@ def show(session: Session, source_id: str) -> str:
     """Show a source's URL, set-up steps, delivery counts and settings."""
     source = manage.get_source(session, current_user.admin, source_id)
     agents = load_recipients(session, source.tenant_id, source.recipients, [source.project.slug])
+    url = source.build_url(app_state().settings.public_url)
     return render_template(
         "console/sources/source.html",
         source=source,
-        url=source.build_url(app_state().settings.public_url),
+        url=url,
+        test_request=build_test_request(source, url),
         names=load_names(session, source.recipients),
         skipped_recipients=[
             public_id

@@ -27,7 +27,7 @@ from blueprints.console.common.responses import (
     format_csv_row,
 )
 from blueprints.console.common.search_steps import search_paging
-from restante.accounts.names import find_id_by_name
+from restante.accounts.names import find_ids_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries, read_entry, search_entries
 from restante.audit.verify import begin_chain, verify_batch
@@ -51,9 +51,9 @@ FILTER_LABELS = {
     "since": "start date",
     "until": "end date",
 }
-_MAX_FILTER_LENGTH = 190
+_MAX_FILTER_LENGTH = 256
 _NAMED_IDS = ("opr_", "agt_", "svc_")
-"""The kinds of id that a filter also accepts by name."""
+"""The kinds of actor that have a name."""
 ACTOR_LABELS = {
     "application": "Application",
     "client": "Unknown client",
@@ -180,10 +180,20 @@ def parse_audit_filter(session: Session, args: MultiDict[str, str]) -> AuditFilt
             errors["action"] = "Select an action from the list"
     for name in ("actor", "target"):
         if name in fields:
-            text = fields[name]
-            filters[name] = find_id_by_name(session, current_user.admin.tenant_id, text) or text
+            filters |= _resolve_name(session, name, fields[name])
     times, time_errors = parse_times(fields, "since", "until")
     return AuditFilter(fields, filters | times, errors | time_errors)
+
+
+def _resolve_name(session: Session, field: str, text: str) -> dict[str, Any]:
+    """Return the filter for all entries whose actor or target the list shows as `text`."""
+    ids = find_ids_by_name(session, current_user.admin.tenant_id, text)
+    if field == "actor":
+        ids = [public_id for public_id in ids if public_id.startswith(_NAMED_IDS)]
+        kinds = {label: kind for kind, label in ACTOR_LABELS.items()}
+        if not ids and text in kinds:
+            return {"actor_kind": kinds[text]}
+    return {field: tuple(ids) if len(ids) > 1 else next(iter(ids), text)}
 
 
 def describe_entry(entry: AuditEntry, names: Mapping[str, str]) -> str | None:

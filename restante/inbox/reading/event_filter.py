@@ -12,19 +12,16 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import find_client
-from restante.accounts.names import display_names, has_no_controls
+from restante.accounts.names import display_names, find_ids_by_name, has_no_controls
 from restante.accounts.projects import load_projects
 from restante.errors import ValidationFailed
-from restante.ids import Prefix, encode_id
+from restante.ids import Prefix
 from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.lifecycle import Status
-from restante.models.accounts import Client, PrincipalKind
-from restante.models.sources import Source
-from restante.permissions.principal import CLIENT_KINDS
+from restante.models.accounts import PrincipalKind
 from restante.storage.clock import database_now
 from restante.times import YEARS, parse_time
 
@@ -39,6 +36,7 @@ _TIME_FORMATS = (
 )
 _SECONDS_BY_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _PUBLIC_ID = re.compile(r"[a-z]{2,4}_[0-9a-f]{32}")
+_PRODUCER_PREFIXES = (Prefix.AGENT, Prefix.SERVICE, Prefix.SOURCE, Prefix.MEMBER)
 
 
 class FilterSet(NamedTuple):
@@ -233,16 +231,16 @@ def _resolve_sender(session: Session, tenant_id: bytes, address: str) -> dict[st
     if _PUBLIC_ID.fullmatch(address):
         is_known = address in display_names(session, tenant_id, [address])
         return {"sender_id": address, "is_sender_unknown": not is_known}
-    queries = {k.prefix: select(Client.principal_id).filter_by(kind=k) for k in CLIENT_KINDS}
-    public_ids = [
-        encode_id(prefix, row_id)
-        for prefix, query in (queries | {Prefix.SOURCE: select(Source.source_id)}).items()
-        for row_id in session.scalars(query.filter_by(tenant_id=tenant_id, name=address))
-    ]
+    named = find_ids_by_name(session, tenant_id, address)
+    public_ids = [public_id for public_id in named if public_id.startswith(_PRODUCER_PREFIXES)]
     if len(public_ids) > 1:
         raise ValueError(
             f"More than one producer has this name. Use one of their IDs: {', '.join(public_ids)}."
         )
+    if public_ids and public_ids[0].startswith(
+        Prefix.MEMBER
+    ):  # Its events do not have its address.
+        return {"sender_id": public_ids[0]}
     return {"sender": address, "is_sender_unknown": not public_ids}
 
 

@@ -114,7 +114,7 @@ def _list_published(
     for name in {event.event_id, event.conversation_id}:
         start = None if name == event.event_id else decode_id(Prefix.EVENT, event.event_id)
         ids.update(ConversationIds(session, admin.tenant_id, name).first(_SCAN_LIMIT, start=start))
-    since, until = map(format_timestamp, (claimed_at, event.finished_at or now))
+    since, until = format_timestamp(claimed_at), format_timestamp(event.finished_at or now)
     sent = _find_sent(session, ids, event.recipient_id, event.event_id)
     sent_ids = [event_id for event_id, created_at in sent.items() if since <= created_at <= until]
     return sorted(_keep_asked_of_people(session, sent_ids))[-_MAX_PUBLISHED:]

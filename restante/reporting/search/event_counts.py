@@ -18,6 +18,7 @@ from restante.accounts.admin import AdminCaller
 from restante.inbox.events.rows import HAS_FAILED
 from restante.inbox.reading.event_filter import EventFilter
 from restante.lifecycle import STATUS_BY_STATE, State, Status
+from restante.models.inbox import ScheduledEvent
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.events.event_conditions import (
@@ -38,7 +39,7 @@ class EventCounts:
     """The counts of the events that match a filter.
 
     Attributes:
-        arrived: All events except the scheduled ones.
+        arrived: All events except those that are still scheduled.
         retries: The pending events that have had a failed attempt.
     """
 
@@ -61,10 +62,25 @@ def count_events(session: Session, admin: AdminCaller, filters: EventFilter) -> 
                 counts.retries = max(counts.retries, indexed.retries)
     scheduled = replace(filters, status=Status.SCHEDULED)
     matches, is_exact = _select_matches(session, tenant_id, scheduled, now)
+    cancelled = counts.by_status[Status.CANCELLED] = _add_unarrived(
+        session, tenant_id, filters, counts.by_status[Status.CANCELLED]
+    )
     total = sum(count.number for count in counts.by_status.values())
-    counts.arrived = _cap(total, is_exact=counts.arrived.is_exact)
+    counts.arrived = _cap(total, is_exact=counts.arrived.is_exact and cancelled.is_exact)
     counts.by_status[Status.SCHEDULED] = _cap(count_rows(session, matches), is_exact=is_exact)
     return counts
+
+
+def _add_unarrived(
+    session: Session, tenant_id: bytes, filters: EventFilter, cancelled: Count
+) -> Count:
+    """Add the events that were cancelled before they were due."""
+    unarrived = event_search.select_unarrived(tenant_id, filters.recipient_id)
+    ids = unarrived.with_only_columns(ScheduledEvent.event_id).limit(search_steps.SCAN_LIMIT + 1)
+    if not (stored := count_rows(session, ids)):
+        return cancelled
+    number = cancelled.number + len(event_search.list_unarrived(session, tenant_id, filters))
+    return _cap(number, is_exact=cancelled.is_exact and stored <= search_steps.SCAN_LIMIT)
 
 
 def _count_arrived(

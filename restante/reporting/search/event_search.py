@@ -3,6 +3,10 @@
 The search goes in steps, newest first (see `storage.search_steps`). One step is enough for a
 correlation ID, a cause or an unfinished status that at most `SCAN_LIMIT` events have. Archived
 events are not searched.
+
+An event that was cancelled before it was due stays in the table of scheduled events. The newest
+`SCAN_LIMIT` of those are merged into a list by the time of their cancellation. The list of one inbox
+is sorted by sequence number, which they lack, so it ends with them.
 """
 
 from __future__ import annotations
@@ -71,6 +75,14 @@ def list_tenant_events(
 
 def build_scan(session: Session, admin: AdminCaller, filters: EventFilter) -> Scan:
     """Return the scan that lists the tenant's events with this filter."""
+    scan = build_table_scan(session, admin, filters)
+    number = None if filters.recipient_id is None else 0
+    unarrived = list_unarrived(session, admin.tenant_id, filters)
+    return replace(scan, others=[position._replace(extra=number) for position in unarrived])
+
+
+def build_table_scan(session: Session, admin: AdminCaller, filters: EventFilter) -> Scan:
+    """Return the scan without the events that were cancelled before they were due."""
     admin.require(Permission.EVENTS_READ)
     tenant_id, table = admin.tenant_id, get_table(filters)
     conditions = build_conditions(filters, database_now(session))
@@ -101,6 +113,35 @@ def build_scan(session: Session, admin: AdminCaller, filters: EventFilter) -> Sc
         descending=table is InboxEvent.__table__,
         is_short=is_short,
     )
+
+
+def select_unarrived(tenant_id: bytes, recipient_id: bytes | None = None) -> AnySelect:
+    """Select the `Position` of each event that was cancelled before it was due, newest first."""
+    event, owner = ScheduledEvent, "tenant_id" if recipient_id is None else "recipient_id"
+    index = f"ix_{event.__tablename__}_{owner}_due_at_event_id"
+    query: AnySelect = select(event.finished_at, event.event_id)
+    query = query.filter_by(**{owner: recipient_id or tenant_id}, due_at=None)
+    if recipient_id is not None:
+        query = query.where((event.tenant_id == tenant_id).is_(True))
+    return query.order_by(event.event_id.desc()).with_hint(event, f"FORCE INDEX ({index})", "mysql")
+
+
+def list_unarrived(session: Session, tenant_id: bytes, filters: EventFilter) -> list[Position]:
+    """Return the matches among the newest events that were cancelled before they were due."""
+    if filters.status not in (None, Status.CANCELLED):
+        return []
+    table = ScheduledEvent.__table__
+    newest = select_unarrived(tenant_id, filters.recipient_id).limit(search_steps.SCAN_LIMIT)
+    candidates = newest.with_only_columns(table.c.event_id).subquery()
+    query = (
+        select(table.c.finished_at, table.c.event_id)
+        .join_from(candidates, table, table.c.event_id == candidates.c.event_id)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .where(*build_conditions(replace(filters, status=Status.SCHEDULED), database_now(session)))
+        # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
+        .where(*(limit.is_(True) for limit in _build_time_range(filters, table.c.finished_at)))
+    )
+    return [Position(*row) for row in session.execute(query)]
 
 
 def select_in_order(tenant_id: bytes, filters: EventFilter, *, by_id: bool = False) -> AnySelect:
@@ -206,11 +247,13 @@ def load_events(
     """Load the events that a search has found, leaving out those that have moved since."""
     if not keys:
         return []
-    table, query = InboxEvent.__table__, _EVENTS
-    if filters.status is Status.SCHEDULED:
-        table, query = ScheduledEvent.__table__, select(*SCHEDULED_COLUMNS)
-    listed = table.c.event_id.in_([key.id for key in keys])
-    rows = {row.event_id: ListedRow(*row) for row in session.execute(query.where(listed))}
+    ids, rows = [key.id for key in keys], dict[bytes, ListedRow]()
+    if filters.status is not Status.SCHEDULED:
+        arrived = session.execute(_EVENTS.where(InboxEvent.event_id.in_(ids)))
+        rows = {row.event_id: ListedRow(*row) for row in arrived}
+    if missing := [event_id for event_id in ids if event_id not in rows]:
+        scheduled = select(*SCHEDULED_COLUMNS).where(ScheduledEvent.event_id.in_(missing))
+        rows |= {row.event_id: ListedRow(*row) for row in session.execute(scheduled)}
     return build_events(session, [rows[key.id] for key in keys if key.id in rows])
 
 

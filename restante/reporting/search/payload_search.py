@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
-from sqlalchemy import func, select
+from sqlalchemy import Row, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -22,8 +23,8 @@ from restante.ids import Prefix, encode_id
 from restante.inbox.events.page_size import fit_page
 from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.inbox.reading.event_filter import EventFilter
-from restante.lifecycle import Status
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload, ScheduledEvent
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.events.event_detail import redact_payload
 from restante.reporting.inboxes.inbox_events import ListedEvent
@@ -62,17 +63,16 @@ class PayloadResults:
 def read_payloads(
     database: Database,
     admin: AdminCaller,
-    filters: EventFilter,
     page: SearchPage[ListedEvent],
     *,
     max_bytes: int,
 ) -> dict[bytes, bytes]:
     """Return the start of each redacted payload of a page by event id, and audit each read.
 
-    `page` must come from `list_tenant_events` for the same administrator and filter.
+    `page` must come from `list_tenant_events` for the same administrator.
     """
     admin.require(Permission.EVENTS_READ)
-    loaded = _iter_payloads(database, admin, filters, [event.key for event in page.items])
+    loaded = _iter_payloads(database, admin, [event.key for event in page.items])
     payloads = {key.id: payload.read(max_bytes)[:max_bytes] for key, payload in loaded if payload}
     database.run(lambda session: _audit_reads(session, admin, payloads))
     return payloads
@@ -114,7 +114,7 @@ def search_payloads(
     payloads: dict[bytes, bytes] = {}
     searched = without_payload = 0
     resume_after = found.resume_after
-    for key, payload in _iter_payloads(database, admin, filters, found.matches):
+    for key, payload in _iter_payloads(database, admin, found.matches):
         searched += 1
         if payload is None:
             without_payload += 1
@@ -142,43 +142,55 @@ def search_payloads(
 
 
 def _iter_payloads(
-    database: Database, admin: AdminCaller, filters: EventFilter, keys: Sequence[Position]
+    database: Database, admin: AdminCaller, keys: Sequence[Position]
 ) -> Iterator[tuple[Position, RedactedJson | None]]:
     """Yield each key with its payload, or with None if the event no longer has one."""
     while keys:
-        batch = database.run(partial(_load_batch, admin, filters, keys[:BATCH_SIZE]))
+        batch = database.run(partial(_load_batch, admin, keys[:BATCH_SIZE]))
         yield from batch
         keys = keys[len(batch) :]
 
 
 def _load_batch(
-    admin: AdminCaller, filters: EventFilter, keys: Sequence[Position], session: Session
+    admin: AdminCaller, keys: Sequence[Position], session: Session
 ) -> list[tuple[Position, RedactedJson | None]]:
     """Return the leading keys whose payloads fit into one page, with those payloads."""
-    if filters.status is Status.SCHEDULED:
-        table = ScheduledEvent.__table__
-        sizes = select(table.c.event_id, table.c.payload_bytes)
-        contents = select(table.c.event_id, table.c.envelope, table.c.payload)
-    else:
-        table = InboxEvent.__table__
-        sizes = select_by_event_id(table.c.event_id, table.c.payload_bytes)
-        kept = select(KeptPayload.payload).where(
-            KeptPayload.event_id == table.c.event_id,
-            KeptPayload.expires_at > database_now(session),
-        )
-        stored = func.coalesce(EventContent.payload, kept.scalar_subquery()).label("payload")
-        contents = join_content(select_by_event_id(table.c.event_id, EventContent.envelope, stored))
+    kept = select(KeptPayload.payload).where(
+        KeptPayload.event_id == InboxEvent.event_id, KeptPayload.expires_at > database_now(session)
+    )
+    stored = func.coalesce(EventContent.payload, kept.scalar_subquery()).label("payload")
+    sizes = _read_rows(
+        session,
+        keys,
+        select_by_event_id(InboxEvent.event_id, InboxEvent.payload_bytes),
+        select(ScheduledEvent.event_id, ScheduledEvent.payload_bytes),
+    )
+    keys = fit_page(keys, lambda key: sizes[key.id].payload_bytes if key.id in sizes else 0)
+    contents = _read_rows(
+        session,
+        keys,
+        join_content(select_by_event_id(InboxEvent.event_id, EventContent.envelope, stored)),
+        select(ScheduledEvent.event_id, ScheduledEvent.envelope, ScheduledEvent.payload),
+    )
     rules = load_redacted_paths(session, admin)
-    rows = session.execute(sizes.where(table.c.event_id.in_([key.id for key in keys])))
-    size_by_id = {row.event_id: row.payload_bytes for row in rows}
-    keys = fit_page(keys, lambda key: size_by_id.get(key.id, 0))
-    listed = table.c.event_id.in_([key.id for key in keys])
     payloads = {
-        row.event_id: redact_payload(row.payload, row.envelope, rules)
-        for row in session.execute(contents.where(listed))
+        event_id: redact_payload(row.payload, row.envelope, rules)
+        for event_id, row in contents.items()
         if row.payload not in (None, b"null")  # Erasing a scheduled event leaves a JSON null.
     }
     return [(key, payloads.get(key.id)) for key in keys]
+
+
+def _read_rows(
+    session: Session, keys: Sequence[Position], *queries: AnySelect
+) -> dict[bytes, Row[Any]]:
+    """Return each event's row from the first query that has it."""
+    rows: dict[bytes, Row[Any]] = {}
+    for query in queries:
+        if missing := [key.id for key in keys if key.id not in rows]:
+            found = session.execute(query.where(query.selected_columns.event_id.in_(missing)))
+            rows |= {row.event_id: row for row in found}
+    return rows
 
 
 def _audit_reads(session: Session, admin: AdminCaller, payloads: dict[bytes, bytes]) -> None:

@@ -25,12 +25,17 @@ from restante.models.inbox import (
 )
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.reporting.search.event_search import build_scan, select_in_order
+from restante.reporting.search.event_search import (
+    build_table_scan,
+    select_in_order,
+    select_unarrived,
+)
 from restante.storage import pagination, search_steps
 from restante.storage.search_steps import (
     Position,
     Progress,
     Resume,
+    Scan,
     parse_position,
     serialize_position,
 )
@@ -39,7 +44,6 @@ from restante.storage.text import contains_text
 SUGGESTION_SCAN_LIMIT = 500
 """The number of newest events whose types and senders a filter suggests."""
 _FIELDS = ("type", "sender", "correlation_id", "ordering_key")
-_FILTERS = (EventFilter(), EventFilter(status=Status.SCHEDULED))
 
 
 class EventValues(NamedTuple):
@@ -71,9 +75,9 @@ class _Collector:
         self.failed_ids: dict[str, bytes] = {}
         self.event_ids: set[bytes] = set()
 
-    def search(self, events: AnySelect, filters: EventFilter) -> None:
-        """Search the events that a query of the filter's scan selects."""
-        if filters.status is Status.SCHEDULED:
+    def search(self, events: AnySelect) -> None:
+        """Search the events that a query of a scan selects."""
+        if ScheduledEvent.__table__ in events.get_final_froms():
             self._search_envelopes(events, ScheduledEvent.sender, ScheduledEvent.envelope)
         else:
             self._search_envelopes(join_content(events), InboxEvent.sender, EventContent.envelope)
@@ -131,6 +135,20 @@ def rank_matches(text: str, values: Iterable[str]) -> list[str]:
     )
 
 
+def _build_scans(session: Session, admin: AdminCaller) -> list[Scan]:
+    """Return the history, the scheduled events, and those that were cancelled before they were due."""
+    unarrived = select_unarrived(admin.tenant_id)
+    by_id = select(*unarrived.selected_columns).where(
+        (ScheduledEvent.tenant_id == admin.tenant_id).is_(True),
+        ScheduledEvent.due_at.is_(None).is_(True),
+    )
+    return [
+        build_table_scan(session, admin, EventFilter()),
+        build_table_scan(session, admin, EventFilter(status=Status.SCHEDULED)),
+        Scan(list_key=(), rows=unarrived, rows_by_id=by_id, order=("id",)),
+    ]
+
+
 def load_event_values(
     session: Session,
     admin: AdminCaller,
@@ -142,29 +160,29 @@ def load_event_values(
 ) -> EventValues:
     """Take one step of a search, and return up to `limit` matching values for each envelope field.
 
-    A step examines the next events of the history, and the next scheduled events. The page is full
+    A step examines the next events of each of the lists in `_build_scans`. The page is full
     once `limit` events have had a new value. Case is ignored. A complete correlation ID is found
     at once, however old its events are. The other arguments are those of `search_steps.search_page`.
 
     Raises:
         PageTokenInvalid: A token does not belong to this search.
     """
-    scans = [build_scan(session, admin, filters) for filters in _FILTERS]
+    scans = _build_scans(session, admin)
     max_titles = 0 if load_redacted_paths(session, admin) else limit  # Any rule hides titles.
     found = _Collector(session, text, max_titles)
     # A page token is the token of a search that has not found anything yet.
-    list_key = ("event values", admin.tenant_id.hex(), text)
+    list_key = ("event values", str(len(scans)), admin.tenant_id.hex(), text)
     state = pagination.decode(session, list_key, resume.token if resume else token)
-    known_ids, searched, positions = state or ([], 0, [None, None])
+    known_ids, searched, positions = state or ([], 0, [None] * len(scans))
     known = {bytes.fromhex(event_id) for event_id in known_ids}
     ends: list[Position | None] = []
-    for filters, scan, after in zip(_FILTERS, scans, map(parse_position, positions), strict=True):
+    for scan, after in zip(scans, map(parse_position, positions), strict=True):
         if known:
-            found.search(scan.select_by_ids(known), filters)
+            found.search(scan.select_by_ids(known))
         end = None
         if state is None or after is not None:
             events, end = scan.limit_to_step(session, after)
-            found.search(events, filters)
+            found.search(events)
         ends.append(end)
     exact = select(EventCorrelation.event_id).filter_by(
         tenant_id=admin.tenant_id, correlation_hash=hash_key(text)
@@ -173,7 +191,7 @@ def load_event_values(
         found.values["correlation_id"].add(text)
 
     next_token, progress = None, Progress()
-    if end := ends[0] or ends[1]:
+    if end := next(filter(None, ends), None):
         positions = [serialize_position(each) for each in ends]
         next_token = pagination.encode(session, list_key, [[], 0, positions])
         if len(found.event_ids) < limit:

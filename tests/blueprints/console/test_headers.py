@@ -68,7 +68,8 @@ def test_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
             continue
         page = parse(response.text)
         has_sidebar = name in DEVICE_PAGES
-        assert (len(page.all("script")) > 1) == has_sidebar, name
+        has_scripts = has_sidebar or name == "/account"  # It shows local times.
+        assert (len(page.all("script")) > 1) == has_scripts, name
         for script in page.all("script"):
             assert (script.raw, script.attributes["src"][:8]) == ("", "/static/"), name
         assert not page.all("style"), name

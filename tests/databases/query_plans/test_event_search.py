@@ -117,6 +117,15 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
     }
     for name, work in others.items():
         assert cost_of(database, work).rows <= STEP_ROWS, name
+    cancel = "UPDATE restante_scheduled_event SET state = 7, finished_at = due_at, due_at = NULL"
+    inbox.run(lambda s: s.execute(text(cancel)))
+    for recipient_id in (None, inbox.id):
+        cancelled = EventFilter(status=Status.CANCELLED, recipient_id=recipient_id)
+        search = partial(list_tenant_events, admin=administrator, filters=cancelled, limit=PAGE)
+        assert cost_of(database, search).rows <= STEP_ROWS
+        counts = partial(count_events, admin=administrator, filters=cancelled)
+        assert cost_of(database, counts).rows <= COUNT_ROWS
+    assert cost_of(database, others["values"]).rows <= STEP_ROWS
 
 
 def test_inbox_changes_read_few_audit_entries(

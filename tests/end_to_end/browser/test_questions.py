@@ -130,3 +130,87 @@ def test_typed_response_survives_a_new_sign_in(browser: Browser, tmp_path: Path)
             press(page, "Send answer")
             expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
         assert asker.get(f"events/{event_id}").json["result"]["value"].strip() == text.strip()
+
+
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("has_scripts", [True, False])
+def test_no_button_drops_typed_text(browser: Browser, tmp_path: Path, *, has_scripts: bool) -> None:
+    with (
+        seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server,
+        server.context(browser, Role.OPERATOR, java_script_enabled=has_scripts) as context,
+    ):
+        world, page = server.world, open_tab(context)
+        asker, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
+        change(administrator(world, TENANT), inbox, answered_by=["operator@example.com"])
+
+        def open_question(**payload: object) -> str:
+            event_id = ask(asker, inbox, {"text": "Deploy?", **payload}, project="billing")
+            page.goto(f"/questions/{event_id}")
+            return event_id
+
+        def read_result(event_id: str) -> object:
+            expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
+            return asker.get(f"events/{event_id}").json["result"]
+
+        event_id = open_question()
+        page.get_by_label("Your response").fill("Wait until Monday")
+        press(page, "Accept")
+        expect(page.get_by_text("Your answer was not sent")).to_be_in_viewport()
+        press(page, "Send response")
+        assert read_result(event_id) == {"decision": "respond", "value": "Wait until Monday"}
+
+        event_id = open_question(proposal="Version 4")
+        page.get_by_text("Edit proposal").click()
+        page.get_by_label("Edited proposal").fill("Version 5")
+        page.get_by_text("Edit proposal").click()
+        press(page, "Accept")
+        expect(page.get_by_label("Edited proposal")).to_have_value("Version 5")
+        page.get_by_label("Discard my changes to the proposal").check()
+        press(page, "Accept")
+        assert read_result(event_id) == {"decision": "accept", "value": "Version 4"}
+
+        event_id = open_question(proposal={"version": 4}, choices=["Now"])
+        page.get_by_text("Edit proposal").click()
+        page.get_by_label("version", exact=True).press("Enter")
+        assert read_result(event_id) == {"decision": "edit", "value": {"version": 4}}
+
+        for proposal in ("\n\ta\r\nb\rc\0\x85\u2028\ufeff ", {"a": "\r\n\x80", "b": True}):
+            event_id = open_question(proposal=proposal)
+            press(page, "Accept")
+            assert read_result(event_id) == {"decision": "accept", "value": proposal}
+
+
+LEFT_EDGES = """element => {
+  const text = element.lastChild, range = document.createRange();
+  return [...text.data].map((_, index) => {
+    range.setStart(text, index);
+    range.setEnd(text, index + 1);
+    return range.getBoundingClientRect().left;
+  });
+}"""
+
+
+@pytest.mark.timeout(200)
+def test_prose_runs_in_its_own_direction_but_code_never_does(
+    browser: Browser, tmp_path: Path
+) -> None:
+    word = "\u0633\u067e\u0627\u0633"
+    with (
+        seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server,
+        server.context(browser, Role.OPERATOR) as context,
+    ):
+        world, page = server.world, open_tab(context)
+        asker, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
+        change(administrator(world, TENANT), inbox, answered_by=["operator@example.com"])
+        command = f"{word} 1 > 2; rm /"
+        for first in ("Hello", word):
+            text = f"{first}\n\n{word}!\n\nThanks!\n\n{word} `{command}`\n\n```\n{command}\n```"
+            event_id = ask(asker, inbox, {"text": "Send?", "proposal": text}, project="billing")
+            page.goto(f"/questions/{event_id}")
+            persian, english = (
+                page.locator(".markdown p").nth(n).evaluate(LEFT_EDGES) for n in (1, 2)
+            )
+            assert (min(persian), max(english)) == (persian[-1], english[-1])
+            for code in page.locator(".markdown code").all():
+                edges = code.evaluate(LEFT_EDGES)[: len(command)]
+                assert edges == sorted(edges)

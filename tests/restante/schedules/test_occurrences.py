@@ -162,7 +162,7 @@ def test_full_inbox_delays_only_its_own_schedule(tenant: Tenant, inbox: AgentInb
     assert tick(inbox) == 1
     found = load_schedule(inbox, delayed_id)
     assert (found.paused, found.next_at) == (False, datetime(2031, 1, 1, 1))
-    assert f"inbox is full: {inbox.agent.public_id}" in str(found.delayed_reason)
+    assert f"inbox is full: {inbox.agent.name}" in str(found.delayed_reason)
     set_clock(inbox.database, datetime(2031, 1, 1, 1, 29))
     assert run_job(inbox.database) == IDLE  # The next attempt is not due yet.
     inbox.ack(inbox.take_one())

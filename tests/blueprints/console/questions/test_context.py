@@ -51,7 +51,7 @@ def test_question_to_another_inbox_is_shown_only_to_a_member_who_may_read_it(
     bob, own, other = (world.agent("acme", name, verbs("main")) for name in ("b", "own", "other"))
     change(admin, own, answered_by=["m@example.com"])
     admin.call_json("PATCH", "admin/tenant", redacted_paths=rules)
-    hidden = asks.ask(bob, asks.start(alice, bob), other, payload={"text": "Salary?"})
+    hidden = asks.ask(bob, asks.start(alice, bob), other, name="n", payload={"text": "Salary?"})
     try_settle(other, other.claim()[0], "ack", result="A million")
     page = member.get(f"/questions/{asks.ask(bob, bob.claim()[0], own)}").text
     assert [text in page for text in ("Salary?", "A million", hidden)] == [is_shown] * 3

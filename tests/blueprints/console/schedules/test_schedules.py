@@ -20,7 +20,11 @@ from restante.schedules.manage import (
 from tests.blueprints.console.support.browser import audit_entries, make_member, signed_in
 from tests.blueprints.console.support.pages import alert_titles
 from tests.blueprints.console.support.payloads import IBAN, set_redacted_paths
-from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences
+from tests.blueprints.console.support.publishing import (
+    make_schedule,
+    make_source,
+    publish_due_occurrences,
+)
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
@@ -209,3 +213,43 @@ def test_new_schedule_needs_a_recipient_that_can_claim(world: World) -> None:
     browser.get(NEW)
     assert browser.send(NEW, **FORM | {"recipient": "reader"}).status_code == 422
     assert "cannot claim events" in browser.page.one("p", id="error-recipient").text
+
+
+def test_paused_schedule_shows_the_times_at_which_it_would_publish(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    path = f"/schedules/{make_schedule(bob, alice)}"
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get(path)
+    browser.submit(f"{path}/pause")
+    browser.submit(f"{path}/time", cron="30 7 * * *")
+    section = browser.page.one("section", id="occurrences")
+    assert section.text.count(", 07:30 CE") == 5
+    assert "paused" in section.text
+
+
+def test_removal_of_an_agent_names_and_pauses_its_schedules(
+    world: World, alice: Caller, bob: Caller, ci: Caller
+) -> None:
+    to_alice, by_alice = (
+        make_schedule(ci, alice, name="To", cron="* * * * *"),
+        make_schedule(alice, bob, name="By"),
+    )
+    unrelated, source_id = make_schedule(ci, bob, name="Other"), make_source(world, alice)
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}/remove"
+    page = browser.get(path).text
+    listed = [id_ in page for id_ in (to_alice, by_alice, source_id, unrelated)]
+    assert listed == [True, True, True, False]
+    browser.submit(path, typed="alice", audit_reason="Retired")
+    assert ci.get(f"schedules/{unrelated}").json["paused"] is False
+    assert ci.get(f"schedules/{to_alice}").json["paused"] is True
+    browser.get(f"/schedules/{to_alice}")
+    for _ in range(2):
+        notice = browser.page.one("div", id="notices").text
+        assert "alice" in notice
+        assert "create a new one" in notice
+        assert alice.id not in notice
+        browser.submit(f"/schedules/{to_alice}/resume")
+        world.pass_time(61)
+        publish_due_occurrences(world)
+        browser.get(f"/schedules/{to_alice}")

@@ -260,3 +260,21 @@ def test_services_of_other_tenants_return_404(world: World) -> None:
             assert (response.status_code, browser.heading) == (404, "Page not found")
     assert browser.get("/projects/theirs").status_code == 404
     assert browser.post("/projects/theirs", form).status_code == 404
+
+
+@pytest.mark.parametrize("value", ["0", "100001", "3000000000"])
+def test_error_for_max_pending_names_the_limit_of_the_hint(
+    world: World, alice: Caller, value: str
+) -> None:
+    browser = signed_in(world, role=Role.TENANT_ADMIN, email="limits@example.com")
+    for path in ("/settings", f"/inboxes/{alice.id}/settings"):
+        browser.get(path)
+        assert browser.send(path, max_pending=value).status_code == 422
+        assert "between 1 and 100,000" in browser.page.one("p", id="error-max_pending").text
+
+
+def test_project_cannot_differ_from_another_only_in_case(world: World) -> None:
+    browser = signed_in(world, role=Role.TENANT_ADMIN, email="projects@example.com")
+    browser.get("/projects")
+    assert browser.send("/projects", slug="Main").status_code == 422
+    assert "the project 'main' already exists" in browser.page.text
