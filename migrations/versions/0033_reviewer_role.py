@@ -1,4 +1,4 @@
-"""Allow the role `reviewer`."""
+"""Allow the role `reviewer`. An older server cannot load a member who has it."""
 
 from __future__ import annotations
 

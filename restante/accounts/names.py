@@ -143,7 +143,7 @@ def derive_unknown_id(name: str) -> bytes:
     return hashlib.sha256(name.encode()).digest()[:16]
 
 
-def find_ids_by_name(session: Session, tenant_id: bytes, name: str) -> list[str]:
+def list_ids_by_name(session: Session, tenant_id: bytes, name: str) -> list[str]:
     """Return the public ids to which `display_names` gives this name. Case is ignored in an address."""
     public_ids = [
         encode_id(kind.prefix, row_id)

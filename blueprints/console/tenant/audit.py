@@ -27,7 +27,7 @@ from blueprints.console.common.responses import (
     format_csv_row,
 )
 from blueprints.console.common.search_steps import search_paging
-from restante.accounts.names import find_ids_by_name
+from restante.accounts.names import list_ids_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries, read_entry, search_entries
 from restante.audit.verify import begin_chain, verify_batch
@@ -187,7 +187,7 @@ def parse_audit_filter(session: Session, args: MultiDict[str, str]) -> AuditFilt
 
 def _resolve_name(session: Session, field: str, text: str) -> dict[str, Any]:
     """Return the filter for all entries whose actor or target the list shows as `text`."""
-    ids = find_ids_by_name(session, current_user.admin.tenant_id, text)
+    ids = list_ids_by_name(session, current_user.admin.tenant_id, text)
     if field == "actor":
         ids = [public_id for public_id in ids if public_id.startswith(_NAMED_IDS)]
         kinds = {label: kind for kind, label in ACTOR_LABELS.items()}

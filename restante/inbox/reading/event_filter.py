@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import find_client
-from restante.accounts.names import display_names, find_ids_by_name, has_no_controls
+from restante.accounts.names import display_names, has_no_controls, list_ids_by_name
 from restante.accounts.projects import load_projects
 from restante.errors import ValidationFailed
 from restante.ids import Prefix
@@ -231,7 +231,7 @@ def _resolve_sender(session: Session, tenant_id: bytes, address: str) -> dict[st
     if _PUBLIC_ID.fullmatch(address):
         is_known = address in display_names(session, tenant_id, [address])
         return {"sender_id": address, "is_sender_unknown": not is_known}
-    named = find_ids_by_name(session, tenant_id, address)
+    named = list_ids_by_name(session, tenant_id, address)
     public_ids = [public_id for public_id in named if public_id.startswith(_PRODUCER_PREFIXES)]
     if len(public_ids) > 1:
         raise ValueError(

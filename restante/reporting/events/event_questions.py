@@ -77,7 +77,7 @@ def list_earlier_questions(
     for name in {cause.public_id, question.conversation_id}:
         conversation = ConversationIds(session, not_null(person.tenant_id), name)
         nearby.update(conversation.last(_SCAN_LIMIT, before=own_id))
-    sent = _find_sent(session, nearby, question.envelope["producer"]["id"], cause.public_id)
+    sent = _load_sent(session, nearby, question.envelope["producer"]["id"], cause.public_id)
     awaited = sorted(id_ for id_ in timeline.list_questions(session, [asker_id]) if id_ < own_id)
     ids = sorted({*awaited[-MAX_ASKS:], *_keep_asked_of_people(session, sent)}, reverse=True)
     if ids and not may_read_unredacted(session, person):
@@ -114,13 +114,13 @@ def _list_published(
     for name in {event.event_id, event.conversation_id}:
         start = None if name == event.event_id else decode_id(Prefix.EVENT, event.event_id)
         ids.update(ConversationIds(session, admin.tenant_id, name).first(_SCAN_LIMIT, start=start))
-    since, until = format_timestamp(claimed_at), format_timestamp(event.finished_at or now)
-    sent = _find_sent(session, ids, event.recipient_id, event.event_id)
+    since, until = (not_null(format_timestamp(at)) for at in (claimed_at, event.finished_at or now))
+    sent = _load_sent(session, ids, event.recipient_id, event.event_id)
     sent_ids = [event_id for event_id, created_at in sent.items() if since <= created_at <= until]
     return sorted(_keep_asked_of_people(session, sent_ids))[-_MAX_PUBLISHED:]
 
 
-def _find_sent(
+def _load_sent(
     session: Session, ids: Collection[bytes], agent_id: str, cause_id: str
 ) -> dict[bytes, str]:
     """Return the creation times of those events that an agent published about its own event.

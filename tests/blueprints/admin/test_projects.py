@@ -5,7 +5,9 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from sqlalchemy import update
 
+from restante.models.accounts import Project
 from tests.blueprints.support.administration import administrator, audited
 from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
@@ -51,8 +53,8 @@ def test_duplicate_slug_returns_422(world: World, admin: Caller) -> None:
     assert pointers(response) == ["/slug"]
     assert "already" in response.json["errors"][0]["detail"]
     assert audited(world, by=admin) == []
-    # Slugs are case-sensitive and unique per tenant.
-    assert admin.post("admin/projects", {"slug": "Main"}).status_code == 201
+    # Slugs are unique per tenant, whatever their case.
+    assert admin.post("admin/projects", {"slug": "Main"}).status_code == 422
     world.tenant("rival")
     assert administrator(world, "rival").post("admin/projects", {"slug": "main"}).status_code == 201
 
@@ -180,3 +182,13 @@ def test_reads_and_writes_require_their_scopes(world: World) -> None:
         "tenant:agents:read",
     ]
     assert slugs(reader) == ["main", "other"]
+
+
+def test_existing_projects_that_differ_only_in_case_keep_working(world: World) -> None:
+    rename = update(Project).filter_by(slug="other").values(slug="Main")
+    world.state.database.run(lambda s: s.execute(rename))
+    admin = world.service("acme", "case", ["tenant:agents:write"])
+    admin.call_json("PATCH", "admin/projects/Main", max_attempts=3)
+    projects = admin.get("admin/projects").json["projects"]
+    assert {each["slug"]: each["max_attempts"] for each in projects} == {"Main": 3, "main": None}
+    assert admin.post("admin/projects", {"slug": "third"}).status_code == 201

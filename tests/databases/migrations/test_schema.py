@@ -26,7 +26,18 @@ pytestmark = pytest.mark.quick
 
 MIGRATIONS = ROOT / "migrations"
 # Only the first release of a minor version may have these. The changelog says to stop all servers.
-OFFLINE_MIGRATIONS = ("0006", "0007", "0014", "0015", "0016", "0021", "0022", "0024", "0030")
+OFFLINE_MIGRATIONS = (
+    "0006",
+    "0007",
+    "0014",
+    "0015",
+    "0016",
+    "0021",
+    "0022",
+    "0024",
+    "0030",
+    "0033",
+)
 
 
 @pytest.fixture(scope="module")

@@ -211,9 +211,9 @@ def test_unexpected_error_is_logged_and_delays_only_its_own_schedule(
         ("creator", "revoked", "may no longer publish in the project (agent:p:publish)"),
         ("creator", "disabled", "creator was disabled or removed"),
         ("creator", "removed", "creator was disabled or removed"),
-        ("recipient", "revoked", "is removed or has no access to the project: agt_"),
-        ("recipient", "removed", "is removed or has no access to the project: agt_"),
-        ("reply_to", "removed", "is removed or has no access to the project: agt_"),
+        ("recipient", "revoked", "is removed or has no access to the project: agent-"),
+        ("recipient", "removed", "is removed or has no access to the project: agent-"),
+        ("reply_to", "removed", "is removed or has no access to the project: agent-"),
     ],
 )
 def test_refused_occurrence_pauses_the_schedule(
