@@ -8,10 +8,10 @@ also removes the member's passkeys and ends their sessions.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session, joinedload
 
 from restante.audit.chain import record
@@ -134,11 +134,42 @@ def _find_rejection_reason(session: Session, link: SignInLink) -> LinkRejectionR
         return LinkRejectionReason.EXPIRED
     if link.member.is_locked_out:
         return LinkRejectionReason.DISABLED
-    if link.issuer_id is not None and not link.is_for_device:
-        issuer = accounts.get_member(session, link.issuer_id)
-        if issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN:
-            return LinkRejectionReason.EXPIRED
-    return None
+    return LinkRejectionReason.EXPIRED if _has_lost_issuer(session, link) else None
+
+
+def _has_lost_issuer(session: Session, link: SignInLink) -> bool:
+    if link.issuer_id is None or link.is_for_device:
+        return False
+    issuer = accounts.get_member(session, link.issuer_id)
+    return issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN
+
+
+@dataclass(frozen=True, slots=True)
+class Invitation:
+    """An unused link. It does not work if its issuer is no longer an active tenant admin."""
+
+    expires_at: datetime
+    has_lost_issuer: bool
+
+
+def find_invitation(session: Session, user: Member) -> Invitation | None:
+    """Return the member's unused link that expires last, or None if all have expired."""
+    query = _select_open_links(session).where(SignInLink.member_id == user.id)
+    link = session.scalar(query.order_by(SignInLink.expires_at.desc()).limit(1))
+    return link and Invitation(link.expires_at, _has_lost_issuer(session, link))
+
+
+def list_dependent_emails(session: Session, issuer: Member, *, limit: int) -> list[str]:
+    """Return the addresses of other members whose unused links end with this member's access."""
+    query = _select_open_links(session).join(SignInLink.member).with_only_columns(Member.email)
+    is_colleague = Member.tenant_id == issuer.tenant_id, Member.member_id != issuer.id
+    query = query.where(*is_colleague, SignInLink.issuer_id == issuer.id)
+    return list(session.scalars(query.distinct().order_by(Member.email).limit(limit)))
+
+
+def _select_open_links(session: Session) -> Select[SignInLink]:
+    is_open = SignInLink.used_at.is_(None), SignInLink.expires_at > database_now(session)
+    return select(SignInLink).where(*is_open)
 
 
 def inspect_link(session: Session, secret: str) -> Member | LinkRejected:

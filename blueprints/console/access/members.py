@@ -14,7 +14,7 @@ from blueprints.console.common.new_secrets import redirect_with_secret, take_sec
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from restante.errors import ValidationFailed
 from restante.members import manage
-from restante.members.links import MemberDisabled
+from restante.members.links import MemberDisabled, find_invitation, list_dependent_emails
 from restante.members.sessions import accepts_method
 from restante.models.members import LoginMethod, Member, Role
 from restante.permissions.roles import RULES, Permission, role_allows
@@ -24,6 +24,7 @@ blueprint = Blueprint("members", __name__)
 
 PAGE_SIZE = 50
 MAX_LOGINS_SHOWN = 100
+MAX_DEPENDENTS_SHOWN = 5
 RECOVERY_UNAVAILABLE = (
     "Recovery links are turned off, because this server uses an identity provider. Recover the "
     "account at the provider."
@@ -239,6 +240,9 @@ def _render_member(
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.role, Permission.DEVICES_APPROVE),
         shown=_describe_role(member),
+        invitation=find_invitation(session, member),
+        dependents=list_dependent_emails(session, member, limit=MAX_DEPENDENTS_SHOWN + 1),
+        max_dependents=MAX_DEPENDENTS_SHOWN,
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
         last_admin=manage.is_last_admin(session, admin, member),

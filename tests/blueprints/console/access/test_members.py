@@ -158,3 +158,26 @@ def test_operator_cannot_view_or_change_members(world: World, manager: Member) -
     for act in ACTION_PATHS:
         response = browser.post(f"/members/{manager.public_id}/{act}", form)
         assert (response.status_code, actions(world)[-1]) == (403, ("request.refuse", "refused"))
+
+
+@pytest.mark.parametrize("step", ["role", "disable"])
+def test_invitation_is_shown_to_end_with_its_creators_access(
+    world: World, admin: Browser, step: str
+) -> None:
+    creator = make_member(world, role=Role.TENANT_ADMIN, email="creator@example.com")
+    inviting, creator_page = signed_in(world, creator), f"/members/{creator.public_id}"
+    inviting.get("/members/invite")
+    inviting.submit("/members/invite", email="new@example.com")
+    invited_page = inviting.answer.request.path
+    admin.get(invited_page)
+    assert "The invitation link works until" in admin.page.text
+    admin.get(creator_page)
+    assert "new@example.com" in admin.page.find_form(f"{creator_page}/{step}").text
+    admin.send(f"{creator_page}/{step}", role="operator")
+    admin.get(invited_page)
+    assert "no longer works, because its creator" in admin.page.text
+    admin.submit(f"{invited_page}/invitation")
+    world.pass_time(3 * 86_400 + 1)
+    later = signed_in(world, email="later@example.com", role=Role.TENANT_ADMIN)
+    later.get(invited_page)
+    assert "The invitation link has expired" in later.page.text
