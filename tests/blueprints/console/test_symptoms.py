@@ -151,7 +151,8 @@ def test_hour_starts_when_a_chosen_wait_ends(
 @pytest.mark.parametrize(
     ("habit", "minutes_ago", "cause"),
     [
-        ("completes", 5, "The agent is busy"),
+        ("works", 5, "The agent is busy"),
+        ("completes", 5, "The agent is online, but has not claimed"),
         ("reads", 5, "The agent is online, but has not claimed"),
         ("completes", 15, "No worker is connected"),
     ],
@@ -163,6 +164,8 @@ def test_pages_give_the_same_cause_for_an_agent_that_polls(
     world.pass_time(2 * HOUR)
     if habit == "completes":
         settle(bob, bob.claim(limit=1)[0])
+    elif habit == "works":
+        settle(bob, bob.claim(limit=2, lease_seconds=900)[0])
     else:
         bob.get("A/inbox")
     save_presence(world)
@@ -247,5 +250,6 @@ def test_sample_counts_the_inboxes_with_each_symptom(
         'inboxes_with_symptom{symptom="overdue",urgent="false"} 0.0',
         'inboxes_with_symptom{symptom="overdue",urgent="true"} 1.0',
         'inboxes_with_symptom{symptom="dropped",urgent="false"} 1.0',
+        'inboxes_with_symptom{symptom="dropped",urgent="true"} 0.0',
         'inboxes_with_symptom{symptom="refused",urgent="true"} 0.0',
     ]

@@ -285,3 +285,39 @@ def test_row_about_a_feed_says_that_its_agent_is_too_slow(scene: Scene) -> None:
     scene.run(4, lambda s: (s.publish(4, expires_in_seconds=30), s.complete(1)))
     scene.publish(expires_in_seconds=30)
     assert "expired. Events arrive faster than the agent completes them." in scene.read()[0]
+
+
+def test_scan_that_reaches_its_limit_is_not_green_and_finds_the_retries(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante.reporting.inboxes.backlogs.SCAN_LIMIT", 6)
+    for count, is_green in ((6, True), (1, False)):
+        scene.publish(count)
+        for event in scene.bob.claim(limit=100):
+            settle(scene.bob, event, "release", delay_seconds=7 * 86_400)
+        assert (scene.read()[0] == GREEN) is is_green
+    scene.publish(5)
+    scene.fail()
+    assert scene.read()[1]["bob"][3] == "5 to retry"
+    assert list_alerts(scene.world) == ["bob is failing its events"]
+
+
+def test_empty_inbox_has_no_wait(scene: Scene) -> None:
+    scene.run(3, lambda s: s.publish(expires_in_seconds=30))
+    scene.run(1)
+    assert scene.read()[1] == {}
+
+
+def test_lasting_expiries_are_counted_as_urgent(scene: Scene) -> None:
+    admin = administrator(scene.world, "acme", "admin", *TenantScope)
+    change(admin, scene.bob, max_wait_seconds=300)
+    for minutes, urgent in ((3, 0), (5, 1)):
+        scene.run(minutes, lambda s: s.publish(expires_in_seconds=30))
+        samples = scene.world.state.database.run(latest_samples)
+        assert samples.get((GLOBAL_SCOPE, Measure.DROPPED_URGENT), 0) == urgent
+
+
+def test_worker_that_has_stopped_is_not_busy(scene: Scene) -> None:
+    scene.run(7, lambda s: (s.publish(), s.complete()))
+    scene.publish()
+    assert "The agent is online, but has not claimed" in scene.read()[1]["bob"][0]

@@ -1,4 +1,4 @@
-"""The alerts about sources and schedules do not read other tenants' rows or running schedules."""
+"""The alerts do not read other tenants' rows, running schedules or the whole of a long queue."""
 
 from __future__ import annotations
 
@@ -6,15 +6,20 @@ from datetime import datetime
 from typing import Any
 
 import pytest
-from sqlalchemy import insert, text
+from sqlalchemy import delete, insert, text
+from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.models.accounts import Project
+from restante.models.inbox import EventFailure, InboxEvent, TimerEntry
 from restante.models.members import Role
 from restante.models.schedules import Schedule
 from restante.models.sources import Outcome, Source, SourceCount
+from restante.reporting.inboxes.backlogs import list_failure_times, load_backlogs
+from restante.reporting.inboxes.findings import InboxSet
+from restante.reporting.stats.depths import measure_depths
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import list_refusing_sources
 from restante.storage.clock import database_now
@@ -23,7 +28,7 @@ from tests.support.databases.plans import cost_of, freeze_statistics
 from tests.support.factories import make_tenant
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
-ROWS = 1_000
+ROWS, SCAN_LIMIT = 1_000, 20
 OWN = 5
 """The tenant's sources, and its paused schedules. All of them cause an alert."""
 TABLES = (Project.__table__, Source.__table__, SourceCount.__table__, Schedule.__table__)
@@ -78,3 +83,40 @@ def test_alerts_read_few_rows(database: TestDatabase) -> None:
         with database.engine.begin() as connection:
             connection.execute(text(f"ANALYZE TABLE {', '.join(names)}")).all()
         check()
+
+
+@pytest.mark.parametrize("others", [0, 5 * ROWS])
+def test_long_delayed_queue_is_read_only_up_to_the_scan_limit(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch, others: int
+) -> None:
+    monkeypatch.setattr("restante.reporting.inboxes.backlogs.SCAN_LIMIT", SCAN_LIMIT)
+    inbox = make_tenant(database).agent()
+    names = [model.__tablename__ for model in (TimerEntry, InboxEvent, EventFailure)]
+
+    def read(session: Session) -> None:
+        backlog = load_backlogs(InboxSet(session, now, depths, inbox.tenant.id))[inbox.id]
+        assert len(list_failure_times(session, inbox.id, backlog, limit=10)) == OWN
+
+    with freeze_statistics(database.engine, names):
+        for _ in range(ROWS // 100):
+            inbox.publish_many([inbox.publication()] * 100)
+            for event in inbox.take(limit=100):
+                inbox.release(event, delay=7 * 86_400)
+        inbox.publish_many([inbox.publication()] * OWN)
+        for event in inbox.take(limit=OWN):
+            inbox.fail(event, delay=3_600)
+        now, depths = (
+            inbox.run(database_now),
+            inbox.run(lambda s: measure_depths(s, b"", [inbox.id]))[0],
+        )
+        # The timers of another inbox are due first, so the index on `due_at` would read them all.
+        timer = {"recipient_id": new_id(), "due_at": now}
+        for number in range(0, others, ROWS):
+            rows = [timer | {"sequence_number": number + n} for n in range(ROWS)]
+            inbox.run(lambda s, rows=rows: s.execute(insert(TimerEntry), rows))
+        for statement in ("FLUSH TABLES", "ANALYZE TABLE"):
+            assert cost_of(database, read).rows <= 20 * SCAN_LIMIT
+            with database.engine.begin() as connection:
+                connection.execute(text(f"{statement} {', '.join(names)}"))
+        assert cost_of(database, read).rows <= 20 * SCAN_LIMIT
+        inbox.run(lambda s: s.execute(delete(TimerEntry).filter_by(**timer)))
