@@ -23,8 +23,10 @@ from restante.operations import copy, epochs, instance_dir, restore, sqlite_file
 from restante.operations.copy import CopyError
 from restante.operations.epochs import RestoreLog
 from restante.operations.owners import check_owner
+from restante.quarantine.regrouping import split_causes
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
+from restante.storage.migrate import newest
 from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
 from restante_server import migrate
@@ -308,7 +310,10 @@ def upgrade_schema(settings: Settings) -> str | None:
     )
     try:
         with Progress("Upgrading the schema"):
-            return migrate.upgrade(engine, MIGRATIONS)
+            revision = migrate.upgrade(engine, MIGRATIONS)
+            if revision == newest(MIGRATIONS):  # A later release has its own causes.
+                split_causes(Database(engine))
+            return revision
     finally:
         engine.dispose()
 

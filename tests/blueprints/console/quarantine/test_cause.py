@@ -36,9 +36,9 @@ def test_similar_errors_are_mentioned_only_if_messages_differ(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     browser = signed_in(world)
-    quarantine_events(alice, bob, "answered 503", "answered 503")
+    quarantine_events(alice, bob, "no row 503", "no row 503")
     assert "similar errors" not in browser.get("/quarantine").text
-    quarantine_events(alice, bob, "answered 502")
+    quarantine_events(alice, bob, "no row 502")
     assert "and similar errors" in browser.get("/quarantine").text
 
 

@@ -43,13 +43,13 @@ def test_job_shows_who_stopped_it(world: World, alice: Caller, bob: Caller) -> N
 def test_progress_fragment_contains_all_changing_values(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    quarantine_events(alice, bob, "answered 503", "answered 502", "answered 503")
+    quarantine_events(alice, bob, "no row 503", "no row 502", "no row 503")
     browser = signed_in(world)
     job = start_redrive(browser, "first")
     browser.get(job)
     message = browser.page.text
     assert "Remaining events by cause" in message
-    assert "answered 503 and similar errors 3" in message
+    assert "no row 503 and similar errors 3" in message
     assert "Running." in message
     assert "Remaining events" not in browser.get(job).text.split('id="progress"')[0]
 

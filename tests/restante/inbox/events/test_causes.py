@@ -53,6 +53,11 @@ VALUES: dict[str, Callable[[Random], object]] = {
     "local_time": lambda r: draw_time(r).strftime("%A, %B %d at %I:%M %p"),
     "duration": lambda r: r.choice(["20ms", "6m0s", "1.5s", "1 second", "3 minutes"]),
     "list": lambda r: r.sample(range(-999, 999), r.randint(1, 9)),
+    "numbered": lambda r: f"job-{r.randrange(10 ** r.randint(1, 9))}",
+    "instance": lambda r: f"worker{r.randrange(10 ** r.randint(1, 4))}",
+    "request": lambda r: f"req-{r.choice(string.digits)}{r.randbytes(3).hex()}",
+    "short_hex": lambda r: f"{draw(r, 3, 'abcdef')}{r.randrange(100)}",
+    "reference": lambda r: f"{draw(r, 3, string.ascii_letters)}{r.randrange(10, 9_999)}",
     "quoted": lambda r: repr(draw_words(r)),
 }
 
@@ -76,6 +81,17 @@ def test_random_values_do_not_split_a_cause(kind: str) -> None:
     ("form", "first", "second"),
     [
         ("Request failed with status code {}", "401", "500"),
+        ("{} is unreachable", "s3", "ec2"),
+        ("Upload to {} failed", "S3", "R2"),
+        ("Cannot connect to {}:5432", "redis-1", "postgres-1"),
+        ("No response from https://{}.amazonaws.com/a", "s3", "ec2"),
+        ("No capacity in {}", "us-east-1", "eu-west-1"),
+        ("The {} login failed", "OAuth2", "Auth0"),
+        ("The job {} failed", "s3_upload", "k8s_deploy"),
+        ("No module named '{}'", "boto3", "psycopg2"),
+        ("The model {} is overloaded", "gpt-4o", "gpt-5"),
+        ("The model {} is overloaded", "claude-sonnet-4-5", "claude-opus-4-1"),
+        ("No {} address", "IPv4", "IPv6"),
         ("An error occurred ({})", "NoSuchBucket", "NoSuchUpload"),
         ("connect {} 10.0.0.1:443", "ECONNREFUSED", "EHOSTUNREACH"),
         ("No module named '{}'", "yaml", "numpy"),
@@ -86,6 +102,82 @@ def test_random_values_do_not_split_a_cause(kind: str) -> None:
 )
 def test_different_errors_stay_apart(form: str, first: str, second: str) -> None:
     assert Failure("E", form.format(first)).cause != Failure("E", form.format(second)).cause
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "API responded with {status} after {n} ms",
+        "The API responded with a {status}.",
+        "Upstream returned {status} for order {n}",
+        "Got {status} from the CRM",
+        "GitHub API: {status}",
+        "The CRM returned {status} try later",
+        "{status} RESOURCE_EXHAUSTED for request {n}",
+        "Expected 200, got {status}",
+        "Request {n} failed with {status}",
+        "Request {n} failed ({status})",
+        "Request {n} failed: {status}",
+        "POST /orders/{n} -> {status}",
+        "GET https://api.example/orders/{n}: {status}",
+        "HTTP/1.1 {status}",
+        "HTTP{status}",
+        "http_{status}",
+        "HTTPError: {status}",
+        "Unexpected status code of {status}",
+        "The status was {status}",
+        "Non-2xx response: {status}",
+        "<Response [{status}]>",
+        "[{status}] Request {n} failed",
+        "{status}: request {n} failed",
+        '{status} {{"request": {n}}}',
+        "A {status} response came from the CRM",
+        "Request {n} ended in a {status} error",
+        'Request failed: {{"status": {status}, "request": {n}}}',
+        "{{'statusCode': '{status}', 'request': {n}}}",
+        r'body="{{\"http_status\":{status}}}"',
+        "ApiError(httpStatusCode={status}, request={n})",
+    ],
+)
+def test_statuses_are_separate_causes_however_they_are_written(form: str) -> None:
+    assert_one_cause_each(
+        {
+            str(status): [Failure("E", form.format(status=status, n=n)) for n in (7, 404, 500)]
+            for status in (401, 403, 429, 500, 503, 529)
+        }
+    )
+
+
+def test_status_beside_its_reason_phrase_is_kept() -> None:
+    assert Failure("E", "Oops '403 Forbidden'").cause != Failure("E", "Oops '410 Gone'").cause
+    assert Failure("E", "Oops 'Forbidden (403)'").cause != Failure("E", "Oops 'Gone (410)'").cause
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "Row {} is invalid",
+        "Order {} not found",
+        "Invoice #{} forbidden",
+        "{} rows were rejected",
+        "The query returned {} rows",
+        "Received {} bytes",
+        "Got {} new rows",
+        "{} is not a customer",
+        "Sent {} of 900",
+        "Timed out after {} ms",
+        "Expected 10 items, got {}",
+        "Import failed with {} errors",
+        "The total is {}.50",
+        "Syntax error on line {}",
+        "Cannot connect to db:{}",
+        "No such customer: {}",
+        "Too many rows ({})",
+        "Not in [{}]",
+    ],
+)
+def test_numbers_that_only_look_like_statuses_do_not_split_a_cause(form: str) -> None:
+    assert_one_cause_each({form: [Failure("E", form.format(n)) for n in range(90, 610)]})
 
 
 def test_validation_errors_are_grouped_by_field() -> None:
