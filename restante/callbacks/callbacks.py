@@ -6,6 +6,7 @@ Nothing here reads a callback's secrets.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from enum import StrEnum
 
@@ -13,16 +14,20 @@ from sqlalchemy import Select, and_, bindparam, exists, or_, select
 from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts.admin import AdminCaller
-from restante.errors import CallbackConflict
+from restante.audit.entries import SERVER
+from restante.errors import CallbackConflict, EventFinal
 from restante.ids import Prefix, parse_id
-from restante.inbox.events.indexes import select_in_states
+from restante.inbox.events.indexes import is_event_of, select_in_states, without_index
+from restante.inbox.state.cancel import withdraw
 from restante.lifecycle import PENDING_STATES
 from restante.models.callbacks import Callback, CallbackStatus, Circuit
-from restante.models.inbox import Inbox, LeaseEntry
+from restante.models.inbox import EventContent, Inbox, InboxEvent, LeaseEntry
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.storage.loading import get_or_raise, select_count, take_turns
 from restante.storage.pagination import Page, fetch_page
+
+SUSPENDED_EVENT_TYPE = "callback_suspended"
 
 
 class CallbackTransition(StrEnum):
@@ -100,11 +105,33 @@ def status_after(hook: Callback, transition: CallbackTransition) -> CallbackStat
     return status
 
 
-def change_status(hook: Callback, transition: CallbackTransition, now: datetime) -> None:
+def change_status(
+    session: Session, hook: Callback, transition: CallbackTransition, now: datetime
+) -> None:
     """Apply a transition to a locked callback. Only an active callback keeps its timers."""
-    hook.status, hook.changed_at = status_after(hook, transition), now
+    status = status_after(hook, transition)
+    if hook.status is CallbackStatus.SUSPENDED and status is not hook.status:
+        _cancel_suspension_event(session, hook)
+    hook.status, hook.changed_at = status, now
     if hook.status is not CallbackStatus.ACTIVE:
         hook.due_at = hook.challenge_due_at = None
+
+
+def _cancel_suspension_event(session: Session, hook: Callback) -> None:
+    """Cancel the event about a suspension that ends, so that no endpoint gets the outdated news."""
+    query = (
+        select(InboxEvent.event_id, EventContent.payload)
+        .filter_by(tenant_id=hook.tenant_id, available_at=hook.suspended_at)
+        .where(without_index(InboxEvent.recipient_id) == hook.agent_id)
+        .where(InboxEvent.type == SUSPENDED_EVENT_TYPE)
+        .join(EventContent, is_event_of(EventContent.__table__))
+    )
+    for event_id, payload in session.execute(query).all():
+        if hook.public_id.encode() in (payload or b""):
+            with suppress(EventFinal):
+                withdraw(
+                    session, event_id, actor=SERVER.actor.label, reason="The suspension has ended."
+                )
 
 
 def select_callbacks() -> Select[Callback]:

@@ -9,13 +9,12 @@ from sqlalchemy.orm import Session
 
 from restante.callbacks import callbacks
 from restante.callbacks.access import load_active_agents
+from restante.callbacks.callbacks import SUSPENDED_EVENT_TYPE
 from restante.inbox.state.reports import SERVER_PRODUCER, append_before_commit, build_server_event
 from restante.models.callbacks import Callback
 from restante.permissions.principal import CachedProject
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
-
-SUSPENDED_EVENT_TYPE = "callback_suspended"
 
 
 def suspend(session: Session, hook: Callback, reason: str, now: datetime) -> None:
@@ -24,7 +23,7 @@ def suspend(session: Session, hook: Callback, reason: str, now: datetime) -> Non
     The agent gets an event in the same transaction, if it is active and may read or claim in a
     project.
     """
-    callbacks.change_status(hook, callbacks.CallbackTransition.SUSPEND, now)
+    callbacks.change_status(session, hook, callbacks.CallbackTransition.SUSPEND, now)
     hook.status_reason, hook.suspended_at = reason, now
     session.flush()
     project = _choose_notice_project(session, hook)

@@ -222,6 +222,9 @@ def apply_decision(
     now = database_now(session)
     if becomes_active:
         _check_no_overlap(session, hook)
+    if transition is not CallbackTransition.SUSPEND:
+        change_status(session, hook, transition, now)
+    if becomes_active:
         hook.due_at = now
         hook.challenge_due_at = (hook.challenged_at or now) + RECHALLENGE_INTERVAL
         hook.reset_health()
@@ -233,7 +236,6 @@ def apply_decision(
     if transition is CallbackTransition.SUSPEND:
         suspend(session, hook, reason, now)
     else:
-        change_status(hook, transition, now)
         hook.status_reason, hook.suspended_at = reason, None
         session.flush()
     admin.record(session, ACTIONS[transition], hook.public_id, reason=reason.strip())

@@ -277,7 +277,7 @@ def update(
         return
     now = database_now(session)
     if not config.matches(hook):
-        callbacks.change_status(hook, callbacks.CallbackTransition.CHANGE, now)
+        callbacks.change_status(session, hook, callbacks.CallbackTransition.CHANGE, now)
         hook.status_reason = hook.approved_at = hook.notified_cursor = None
         hook.challenged_at = hook.challenge_address_class = hook.challenge_cause = None
         hook.challenge_reason = hook.challenge_detail = None
@@ -323,7 +323,7 @@ def remove_agent_callbacks(session: Session, tenant_id: bytes, agent_id: bytes) 
 
 def _mark_removed(session: Session, hook: Callback) -> None:
     now = database_now(session)
-    callbacks.change_status(hook, callbacks.CallbackTransition.REMOVE, now)
+    callbacks.change_status(session, hook, callbacks.CallbackTransition.REMOVE, now)
     hook.removed_at, hook.challenge_id = now, None
     hook.header_names, hook.headers_encrypted = (), None
     hook.lease_generation += 1

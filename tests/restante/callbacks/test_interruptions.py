@@ -9,10 +9,13 @@ import orjson
 import pytest
 from sqlalchemy.orm import Session
 
+from restante.audit.entries import IN_PROCESS
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery.loop import DeliveryLoop
+from restante.callbacks.registration import manage
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
+from restante.lifecycle import State
 from restante.models.callbacks import CallbackMode
 from restante.notifications.hub import Hub
 from tests.blueprints.support.callbacks import dispatch_once, http, make_dispatcher
@@ -89,7 +92,40 @@ def test_suspension_event_is_published_in_the_same_transaction(
     hooks.decide(callback, CallbackTransition.RESUME)
     assert hooks.now(callback).suspended_at is None
     hooks.decide(callback, CallbackTransition.SUSPEND)
-    assert [event["payload"]["reason"] for event in server_events(inbox)][1:] == ["agreed"]
+    assert [event["payload"]["reason"] for event in server_events(inbox)[1:]] == ["agreed"]
+
+
+@pytest.mark.all_databases
+@pytest.mark.parametrize("ending", ["resume", "reject", "remove"])
+def test_end_of_a_suspension_cancels_its_event(
+    hooks: Hooks, inbox: AgentInbox, ending: str
+) -> None:
+    callback = hooks.active(inbox, projects=["p"])
+    other = hooks.active(inbox, projects=["q"], url=f"{callback.url}/other")
+    for each in (callback, other):
+        hooks.decide(each, CallbackTransition.SUSPEND)
+    if ending == "remove":
+        inbox.run(lambda s: manage.remove(s, inbox.agent, callback.id, audit=IN_PROCESS))
+    else:
+        hooks.decide(callback, CallbackTransition(ending))
+    if ending != "resume":
+        hooks.active(inbox, projects=["p"], url=f"{callback.url}/new")
+    inbox.publish()
+    assert hooks.pass_once() == 1
+    assert [event["status"] for event in server_events(inbox)] == ["cancelled", "pending"]
+
+
+@pytest.mark.parametrize("settle", [AgentInbox.ack, AgentInbox.fail, AgentInbox.reject])
+def test_resumed_callback_gets_no_suspension_event_that_a_worker_has_tried(
+    hooks: Hooks, inbox: AgentInbox, settle: Callable[..., object]
+) -> None:
+    callback = hooks.active(inbox)
+    hooks.decide(callback, CallbackTransition.SUSPEND)
+    event = inbox.take_one()
+    settle(inbox, event)
+    hooks.decide(callback, CallbackTransition.RESUME)
+    assert hooks.pass_once() == 0
+    assert inbox.state(event.id) in (State.COMPLETED, State.CANCELLED)
 
 
 def test_suspension_is_atomic_with_event_if_agent_can_read_it(
