@@ -12,19 +12,25 @@ from datetime import datetime
 from sqlalchemy import Table, func, select
 from sqlalchemy.orm import Session
 
+from restante.callbacks.delivery.scheduler import list_ready
 from restante.inbox.state.timers import oldest_due
+from restante.lifecycle import State
 from restante.models.bulk import BulkJob
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackMode
 from restante.models.coordination import Assignment
 from restante.models.members import Member
 from restante.models.notifications import Node, OpenStream
 from restante.models.schedules import Schedule
+from restante.models.types import not_null
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission, require
+from restante.reporting.inboxes.findings import iter_batches
+from restante.reporting.stats.depths import measure_depths
 from restante.reporting.stats.samples import find_last_slot
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import ServerReport, check_connection
 from restante.storage.migrate import revision_through
+from restante.storage.tenant_status import not_suspended
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +80,7 @@ def load_system_status(session: Session, member: Member) -> SystemStatus:
             ("Bulk jobs, such as redrives", _oldest_due_at(session, BulkJob.__table__, now)),
             ("Unread assignments", _oldest_due_at(session, Assignment.__table__, now)),
             ("Schedules", _oldest_due_at(session, Schedule.__table__, now)),
-            ("Callbacks", _oldest_due_at(session, Callback.__table__, now)),
+            ("Callbacks", _find_oldest_unsent(session, now)),
         ],
         sampled_at,
     )
@@ -91,3 +97,29 @@ def _oldest_due_at(session: Session, table: Table, now: datetime) -> datetime | 
     query = select(table.c.due_at).where(table.c.due_at <= now).order_by(table.c.due_at).limit(1)
     due_at: datetime | None = session.scalar(query)
     return due_at
+
+
+def _find_oldest_unsent(session: Session, now: datetime) -> datetime | None:
+    """Return since when a callback has had something to send, and no dispatcher has taken it.
+
+    An idle callback stays due, so its `due_at` alone says nothing. A reminder is not counted.
+    """
+    due = session.scalars(select(Callback).where(Callback.due_at <= now, not_suspended(Callback)))
+    ready, _ = list_ready(session, due.all(), now)
+    groups = {
+        depth.recipient_id: depth.pending_groups
+        for ids in iter_batches({each.hook.agent_id for each in ready})
+        for depth in measure_depths(session, b"", ids)[0]
+    }
+    times = list[datetime]()
+    for hook, project_ids, head in ready:
+        due_at = not_null(hook.due_at)
+        if hook.is_paused:
+            times.append(due_at)
+        elif hook.mode is CallbackMode.DELIVER or head != hook.notified_cursor:
+            times += [
+                max(due_at, group.oldest_at)
+                for group in groups.get(hook.agent_id, ())
+                if group.state == State.CLAIMABLE and group.project_id in project_ids
+            ]
+    return min(times, default=None)

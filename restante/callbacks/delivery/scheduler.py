@@ -64,6 +64,14 @@ class ActiveCallback(NamedTuple):
     due_at: datetime | None
 
 
+class ReadyCallback(NamedTuple):
+    """A callback that has a challenge or events to send. `head` is None if it has no events."""
+
+    hook: Callback
+    project_ids: set[bytes]
+    head: int | None
+
+
 class LeaseResult(NamedTuple):
     """The new leases, and the callbacks that have work but got none.
 
@@ -91,17 +99,8 @@ def lease_callbacks(
     """Lease those of the callbacks that are due and can send, as far as `capacity` allows."""
     now = database_now(session)
     due = load_detached(session, _DUE, {"ids": callback_ids, "now": now})
-    agents = load_active_agents(session, {hook.agent_id for hook in due})
-    heads = load_backlog_heads(session, due, agents, now)
-    claiming = [hook for hook in due if hook.id in heads and hook.mode is CallbackMode.DELIVER]
-    paused_ids, full_ids = _list_unable_to_claim(session, claiming, now)
-    ready_ids = heads.keys() - paused_ids - full_ids
-    candidates = [
-        CallbackLease(hook, hook.lease_generation + 1)
-        for hook in due
-        if hook.id in ready_ids
-        or (hook.is_paused and list_callback_projects(agents.get(hook.agent_id), hook))
-    ]
+    ready, full_ids = list_ready(session, due, now)
+    candidates = [CallbackLease(each.hook, each.hook.lease_generation + 1) for each in ready]
     chosen, leases = set(capacity.choose(candidates)), []
     for lease in sorted(chosen, key=lambda lease: lease.callback.id):
         values = {"callback": lease.callback.id, "generation": lease.generation - 1}
@@ -109,6 +108,24 @@ def lease_callbacks(
             leases.append(lease)
     without_slot = [lease.callback for lease in candidates if lease not in chosen]
     return LeaseResult(leases, without_slot, full_ids)
+
+
+def list_ready(
+    session: Session, due: Sequence[Callback], now: datetime
+) -> tuple[list[ReadyCallback], set[bytes]]:
+    """Return those of the due callbacks that can send, and the ids of those at a `max_in_flight`."""
+    agents = load_active_agents(session, {hook.agent_id for hook in due})
+    heads = load_backlog_heads(session, due, agents, now)
+    claiming = [hook for hook in due if hook.id in heads and hook.mode is CallbackMode.DELIVER]
+    paused_ids, full_ids = _list_unable_to_claim(session, claiming, now)
+    ready_ids = heads.keys() - paused_ids - full_ids
+    ready = [
+        ReadyCallback(hook, {project.id for project in projects}, heads.get(hook.id))
+        for hook in due
+        if (hook.id in ready_ids or hook.is_paused)
+        and (projects := list_callback_projects(agents.get(hook.agent_id), hook))
+    ]
+    return ready, full_ids
 
 
 def end_lease(hook: Callback, now: datetime) -> None:
