@@ -10,7 +10,7 @@ from collections import Counter
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import delete, func, insert, literal, select, true, update
+from sqlalchemy import Select, delete, func, insert, literal, select, true, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -18,7 +18,7 @@ from restante.audit.entries import Action
 from restante.bulk import jobs
 from restante.ids import Prefix, encode_id
 from restante.inbox.events.failures import OVERALL_OUTCOME
-from restante.models.bulk import BulkJob, BulkJobItem, JobState
+from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.models.inbox import EventFailure
 from restante.models.types import Id
 from restante.permissions.roles import Permission
@@ -141,6 +141,20 @@ def has_remaining(session: Session, job_id: bytes | None) -> bool:
     return session.scalar(query) is not None
 
 
+def count_left_in_quarantine(session: Session, job: BulkJob) -> int:
+    """Count a stopped job's events that are in quarantine: its first event, and those it did not reach.
+
+    Only a redrive keeps the list of its events. For another job, all remaining ones are counted.
+    """
+    if job.action != BulkAction.REDRIVE:
+        return job.remaining
+    first = select(func.count()).where(
+        EventFailure.event_id == job.canary_id, EventFailure.quarantined_at.is_not(None)
+    )
+    others = _select_quarantined(job.job_id).with_only_columns(func.count())
+    return sum(session.execute(query).scalar_one() for query in (first, others))
+
+
 def count_outcomes(session: Session, job_id: bytes | None) -> list[tuple[str, int]]:
     """Count a job's next 2,000 events by their `OVERALL_OUTCOME`."""
     outcome = select(OVERALL_OUTCOME).where(EventFailure.event_id == BulkJobItem.event_id)
@@ -153,13 +167,7 @@ def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
     """Close the stopped jobs whose remaining events have all left the quarantine in other ways."""
     stopped = select(BulkJob.job_id).where(*_needs_attention(tenant_id))
     for job_id in session.scalars(stopped.order_by(BulkJob.job_id)).all():
-        quarantined = (
-            select(BulkJobItem.ordinal)
-            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            .join(EventFailure, EventFailure.event_id == BulkJobItem.event_id)
-            .where(BulkJobItem.job_id == job_id, EventFailure.quarantined_at.is_not(None))
-        )
-        if session.scalar(quarantined.limit(1)) is None:
+        if session.scalar(_select_quarantined(job_id).limit(1)) is None:
             _drop_remaining(session, job_id)
 
 
@@ -169,6 +177,15 @@ def prune_jobs(session: Session) -> int:
     ids = select(BulkJob.job_id).where(is_old, not_suspended(BulkJob))
     batch = ids.order_by(BulkJob.finished_at).limit(PRUNE_BATCH_SIZE)
     return prune_by_id(session, batch, BulkJobItem, BulkJob)
+
+
+def _select_quarantined(job_id: bytes) -> Select[int]:
+    return (
+        select(BulkJobItem.ordinal)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .join_from(BulkJobItem, EventFailure, EventFailure.event_id == BulkJobItem.event_id)
+        .where(BulkJobItem.job_id == job_id, EventFailure.quarantined_at.is_not(None))
+    )
 
 
 def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:

@@ -16,6 +16,8 @@ from blueprints.console.common.responses import match_rule, safe_next_url
 from blueprints.console.common.search_steps import PROGRESS_FIELD
 
 BACK_FIELD = "back"
+RETURNING_FIELD = "returning"
+"""Marks a link back to a cause. If the action has emptied it, the link opens the list of causes."""
 _MAX_URL_LENGTH = 2_000
 _CAUSE_PAGES = ("console.quarantine.show_cause", "console.quarantine.show_sample")
 """These lists have their filter in the path."""
@@ -56,12 +58,16 @@ def find_return_url() -> str | None:
     """Return the list that the request's `back` parameter names, or None if it names no list."""
     url = safe_next_url(request.args.get(BACK_FIELD), max_length=_MAX_URL_LENGTH)
     rule = match_rule(url.partition("?")[0], "GET") if url else None
-    return url if rule and rule.endpoint in _LISTS else None
+    if not url or not rule or rule.endpoint not in _LISTS:
+        return None
+    if rule.endpoint in _CAUSE_PAGES and f"{RETURNING_FIELD}=" not in url:
+        return with_query(url, {RETURNING_FIELD: "yes"})
+    return url
 
 
 def build_list_url() -> str:
     """Return the URL of the first page of the list that this request shows."""
-    cleared = dict.fromkeys(("page", "selected", PROGRESS_FIELD, BACK_FIELD))
+    cleared = dict.fromkeys(("page", "selected", PROGRESS_FIELD, BACK_FIELD, RETURNING_FIELD))
     return with_query(quote(request.path), request.args, cleared)
 
 

@@ -54,6 +54,9 @@ def show(session: Session, job_id: str) -> str:
         canary=load_canary(session, admin, job),
         has_remaining=is_halted and remaining.has_remaining(session, job.job_id),
         outcomes=remaining.count_outcomes(session, job.job_id) if is_halted else [],
+        left_count=remaining.count_left_in_quarantine(session, job)
+        if job.state is JobState.CANCELLED
+        else None,
         stopped_by=stopper_id,
         names=load_names(session, [job.actor_id, stopper_id, job.agent_public_id]),
         may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),

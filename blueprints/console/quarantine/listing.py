@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import orjson
-from flask import Blueprint, render_template, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
@@ -16,9 +16,10 @@ from blueprints.console.common.event_selection import (
     TIME_RANGES,
     read_list_selection,
 )
-from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
+from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.common.forms import InvalidInput, join_errors
 from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.return_link import RETURNING_FIELD
 from blueprints.console.common.search_steps import is_search_step, search_paging
 from restante.accounts.tenants import load_redacted_paths
 from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
@@ -37,6 +38,7 @@ from restante.reporting.inboxes.overviews import read_inboxes
 from restante.reporting.search.name_search import list_agent_names
 from restante.reporting.search.search_terms import list_recent_terms
 from restante.times import parse_time
+from restante_server.extensions import htmx
 
 blueprint = Blueprint("quarantine", __name__)
 
@@ -133,6 +135,7 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
     group, running = None, []
     if cause is not None:
         args["failure_signature"] = cause
+    is_returning = args.poplist(RETURNING_FIELD) and not htmx
     selection = read_list_selection(session, QUARANTINE_FILTERS, args)
     if cause is not None and not is_search_step():
         if selection.errors.keys() - {"failure_signature"}:
@@ -141,6 +144,8 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
         groups = list_causes(session, selection.filter)
         if not groups:  # A resolved cause looks the same as an unknown one.
             filters = {**selection.fields, "failure_signature": None}
+            if is_returning:
+                return redirect(with_query(url_for(".index"), filters), 303)
             return render_template("console/quarantine/no_matches.html", filters=filters), 404
         group = groups[0]
         running = list_unfinished_jobs(session, selection.filter)

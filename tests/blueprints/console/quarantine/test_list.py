@@ -139,7 +139,34 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     run_bulk_jobs(world)
     browser.get(job)
     assert "The job stopped because the first event failed again" in browser.page.text
-    assert read_totals(browser)["Left in quarantine"] == "2"
+    assert read_totals(browser)["Left in quarantine"] == "3"
+    for discarded, left in ((ids[2], "2"), (ids[0], "1")):
+        browser.get(f"{DISCARD}?event={discarded}")
+        browser.send(DISCARD, audit_reason="junk", typed="1")
+        run_bulk_jobs(world)
+        browser.get(job)
+        assert read_totals(browser)["Left in quarantine"] == left
+
+
+@pytest.mark.parametrize("action", [REDRIVE, DISCARD])
+def test_link_back_to_a_cause_without_events_opens_the_other_causes(
+    world: World, alice: Caller, bob: Caller, action: str
+) -> None:
+    quarantine_events(alice, bob, "No disk", "No disk", "No network")
+    browser = signed_in(world)
+    browser.get("/quarantine?project=main")
+    browser.get(links(browser, "/quarantine/causes/")[0])
+    (link,) = [a for a in browser.page.all("a") if a.attributes["href"].startswith(f"{action}?")]
+    browser.get(link.attributes["href"])
+    back = browser.page.one("p", **{"class": "return-link"}).one("a").attributes["href"]
+    browser.send(action, audit_reason="fixed", rollout="now", typed="2")
+    browser.follow()
+    assert browser.page.one("p", **{"class": "return-link"}).one("a").attributes["href"] == back
+    assert (browser.get(back).status_code, browser.heading) == (200, "No disk")
+    run_bulk_jobs(world)
+    assert browser.get(back).headers.get("Location") == "/quarantine?project=main"
+    browser.follow()
+    assert "No network" in browser.page.one("div", id="causes").text
 
 
 def test_single_event_redrive_mentions_no_remainder(
