@@ -145,7 +145,7 @@
       const [first, last] = [this.times[0], this.times.at(-1)];
       return this.isZoomed
         ? [Math.max(zoom[0], first), Math.min(zoom[1], last)]
-        : [Math.min(first, last - this.data.step), last];
+        : [first, Math.max(last, first + this.data.step)];
     }
 
     /* Return the latency buckets that occur, without those whose labels would overlap. */
@@ -237,7 +237,7 @@
               // A value between two gaps has no line, so it gets a dot.
               points: {
                 show: false,
-                size: 4,
+                size: 7,
                 fill: () => this.theme.lines[line].color,
                 filter: () => this.findIsolated(line + 1),
               },

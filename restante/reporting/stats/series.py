@@ -68,8 +68,8 @@ def load_series(
 ) -> list[ChartPoint]:
     """Return the points of a time range, oldest first. The last step may still be in progress.
 
-    If the history begins within the range, so do the points. They then start with one empty step,
-    so that even a single sample draws a line. Without any history, the list is empty.
+    If the history begins within the range, so do the points. Without any history, the list is
+    empty.
     """
     now, step = database_now(session), time_range.step
     last = slot_start(now, int(step.total_seconds()))
@@ -83,17 +83,13 @@ def load_series(
     began_at = _find_start(session, admin, scope)
     start = slot_start(began_at or first, int(step.total_seconds()))
     start = min([start, *(slot.at for slot in slots if _has_events(slot))])
-    points = []
-    if start > first:
-        empty_at = slot_start(start, int(step.total_seconds())) - step
-        points.append(ChartPoint(empty_at, DepthSample(empty_at, EMPTY), ActivityCounts()))
-        first = empty_at + step
+    first = max(first, slot_start(start, int(step.total_seconds())))
     # The current step has no sample during its first seconds. That is not a gap.
     count = (last - first) // step
     if last in steps:
         count += 1
     times = [first + number * step for number in range(count)]
-    return points + [_build_point(at, steps.get(at, ())) for at in times]
+    return [_build_point(at, steps.get(at, ())) for at in times]
 
 
 def choose_range(session: Session, admin: AdminCaller, scope: HistoryScope) -> str:

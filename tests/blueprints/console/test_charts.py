@@ -67,17 +67,19 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
         assert read_legend(browser, "throughput") == [], "A chart without data is not drawn."
 
 
-def test_first_sample_draws_a_line_from_zero(world: World, alice: Caller, bob: Caller) -> None:
+def test_chart_has_no_point_before_the_first_agent(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     browser = signed_in(world)
     browser.get(f"/inboxes/{bob.id}")
     assert "No history yet" in browser.page.one("section", id="chart-depth").text
     alice.publish(bob)
     sample(world)
     for path in ("/overview", f"/inboxes/{bob.id}"):
-        browser.get(path)
-        pending = read_column(browser, "depth", 0)
-        assert (pending[0], pending[-1]) == ("1", "0")
-        assert len(pending) <= 3
+        for name in RANGES:
+            browser.get(f"{path}?range={name}")
+            pending = read_column(browser, "depth", 0)
+            assert pending in (["1"], ["1", "\N{EN DASH}"])  # A step may have just ended.
 
 
 @pytest.mark.parametrize("query", ["range=2h", "project=unknown", "project=%00", "range=%ED%A0%80"])

@@ -321,3 +321,19 @@ def test_worker_that_has_stopped_is_not_busy(scene: Scene) -> None:
     scene.run(7, lambda s: (s.publish(), s.complete()))
     scene.publish()
     assert "The agent is online, but has not claimed" in scene.read()[1]["bob"][0]
+
+
+@pytest.mark.parametrize(("max_wait_seconds", "limit"), [(None, "1 h"), (600, "10 min")])
+def test_agents_page_gives_the_longest_wait_before_it_is_overdue(
+    scene: Scene, max_wait_seconds: int | None, limit: str
+) -> None:
+    def read_summary() -> str:
+        return visit(scene.world, f"/inboxes/{scene.bob.id}").page.one("div", id="summary").text
+
+    admin = administrator(scene.world, "acme", "admin", *TenantScope)
+    change(admin, scene.bob, max_wait_seconds=max_wait_seconds)
+    scene.publish(delay_seconds=3_600)
+    assert "Longest wait" not in read_summary()
+    scene.run(7, lambda s: s.publish(supersedes_key="tick"))
+    assert scene.read()[1]["bob"][2] == "7 min wait"
+    assert f"Longest wait 7 min, overdue after {limit}" in read_summary()

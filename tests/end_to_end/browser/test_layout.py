@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from blueprints.console.common.filters import duration
 from restante.models.members import Role
 from tests.end_to_end.browser.accessibility import find_problems, overflow_pixels
 from tests.end_to_end.browser.navigation import expect_heading, open_tab, press
@@ -155,3 +157,23 @@ def test_account_menu_works_without_javascript(browser: Browser, server: SeededS
         page.locator("#account-menu").click()
         press(page, "Sign out")
         expect_heading(page, "You are signed out")
+
+
+def test_value_of_a_tile_stays_on_one_line(browser: Browser, server: SeededServer) -> None:
+    measure = """(tile, text) => {
+      tile.textContent = text;
+      const range = document.createRange();
+      range.selectNodeContents(tile);
+      return [range.getClientRects().length, tile.scrollWidth - tile.clientWidth];
+    }"""
+    with server.context(browser) as context:
+        page = open_tab(context)
+        page.goto("/overview")
+        for width in (1440, 1280, 1181, 1024, 761, 390, 320):
+            page.set_viewport_size({"width": width, "height": 800})
+            for text in (
+                duration(timedelta(minutes=48, seconds=48)),
+                duration(timedelta(hours=20.8)),
+            ):
+                tile = page.locator("[data-stat=oldest]")
+                assert tile.evaluate(measure, text) == [1, 0], (width, text)

@@ -188,8 +188,8 @@ def test_unchanged_depth_is_carried_forward_without_writes(inbox: AgentInbox) ->
     sample(inbox, 0)
     for _ in range(16):
         sample(inbox)
-    assert pending(load_points(inbox, inbox.id)) == [0] + [2] * 17
-    assert pending(load_points(inbox, idle.id)) == [0] * 18
+    assert pending(load_points(inbox, inbox.id)) == [2] * 17
+    assert pending(load_points(inbox, idle.id)) == [0] * 17
     assert count_rows(inbox, MINUTE)[0] == 2, "one row in each quarter of an hour"
 
 
@@ -214,8 +214,8 @@ def test_outage_is_a_gap_and_its_arrivals_keep_their_minute(inbox: AgentInbox) -
     sample(inbox, 120)
     for agent_id, project in ((inbox.id, None), (None, "p"), (None, None)):
         points = load_points(inbox, agent_id, project)
-        assert pending(points) == [0, 1, None, None, None, 5]
-        assert [p.counts and p.counts.arrived for p in points] == [0, 1, None, 4, None, 0]
+        assert pending(points) == [1, None, None, None, 5]
+        assert [p.counts and p.counts.arrived for p in points] == [1, None, 4, None, 0]
 
 
 def test_arrivals_count_once_with_competing_samplers(inbox: AgentInbox) -> None:
