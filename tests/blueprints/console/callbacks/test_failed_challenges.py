@@ -90,7 +90,7 @@ def test_resumed_callback_gets_no_event_before_a_challenge_passes(
         webhook.does(callback_id, step)
     assert deliver_later(webhook) == 0
     webhook.respond_with(204)
-    assert deliver_later(webhook) == 2  # The second event reports the suspension.
+    assert deliver_later(webhook) == 1
 
 
 def test_registration_with_a_wrong_secret_pauses_a_healthy_endpoint_only_briefly(
