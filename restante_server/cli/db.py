@@ -18,12 +18,12 @@ from restante.audit.chain import record
 from restante.audit.entries import Action
 from restante.audit.verify import VerificationProgress
 from restante.errors import Overloaded
+from restante.inbox.events.regrouping import split_causes
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy, epochs, instance_dir, restore, sqlite_files
 from restante.operations.copy import CopyError
 from restante.operations.epochs import RestoreLog
 from restante.operations.owners import check_owner
-from restante.quarantine.regrouping import split_causes
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.migrate import newest

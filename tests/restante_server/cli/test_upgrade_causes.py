@@ -26,7 +26,7 @@ def quarantine(inbox: AgentInbox, signature: str, *reasons: str) -> None:
 def test_upgrade_splits_only_the_causes_that_have_several_errors(
     empty_database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante.quarantine.regrouping.BATCH_SIZE", 1)
+    monkeypatch.setattr("restante.inbox.events.regrouping.BATCH_SIZE", 1)
     monkeypatch.setenv("RESTANTE_DATABASE_URL", empty_database_url)
     monkeypatch.chdir(tmp_path)
     settings = load_settings()
