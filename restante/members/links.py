@@ -156,7 +156,7 @@ def find_invitation(session: Session, user: Member) -> Invitation | None:
     """Return the member's unused link that expires last, or None if all have expired."""
     query = _select_open_links(session).where(SignInLink.member_id == user.id)
     link = session.scalar(query.order_by(SignInLink.expires_at.desc()).limit(1))
-    return link and Invitation(link.expires_at, _has_lost_issuer(session, link))
+    return None if link is None else Invitation(link.expires_at, _has_lost_issuer(session, link))
 
 
 def list_dependent_emails(session: Session, issuer: Member, *, limit: int) -> list[str]:

@@ -6,6 +6,7 @@ import html
 import re
 import runpy
 import subprocess
+from html import unescape
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -40,8 +41,10 @@ def run(checkout: Checkout, command: str) -> str:
 
 def submit(browser: httpx.Client, page_url: str, action: str = "") -> None:
     """Open a page, and post its form without filling in any field."""
-    csrf = re.findall(r'name="csrf" value="(.*?)"', browser.get(page_url).text)[0]
-    browser.post(page_url + action, data={"csrf": csrf}).raise_for_status()
+    hidden = re.findall(r'name="(csrf|shown_values)" value="(.*?)"', browser.get(page_url).text)
+    browser.post(
+        page_url + action, data={name: unescape(text) for name, text in hidden}
+    ).raise_for_status()
 
 
 def remove_folders(command: str) -> str:

@@ -214,7 +214,7 @@ def _run_request(
 
     def work(session: Session) -> ResponseReturnValue | None:
         # The first submission may have replaced the cookie, so a repeat needs no live session.
-        if csrf_ok and (earlier := submission.begin(session)) is not None:
+        if csrf_ok and (earlier := submission.reserve(session)) is not None:
             return earlier
         reload_user(extend_session=not is_background_request())
         if not csrf_ok:

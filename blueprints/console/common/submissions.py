@@ -73,7 +73,7 @@ class Submission:
         """Run an action in a transaction, unless the form was submitted before."""
 
         def work(session: Session) -> ResponseReturnValue:
-            if (earlier := self.begin(session)) is not None:
+            if (earlier := self.reserve(session)) is not None:
                 return earlier
             response = action(session)
             self.finish(session, response)
@@ -81,7 +81,7 @@ class Submission:
 
         return run_transaction(work)
 
-    def begin(self, session: Session) -> Response | None:
+    def reserve(self, session: Session) -> Response | None:
         """Return the redirect of an earlier submission, or else reserve the form's key.
 
         Raises:
@@ -146,7 +146,7 @@ class Submission:
 
 
 def run_when_finished(work: Callable[[Session], T]) -> T:
-    """Run a transaction that calls `Submission.begin`, once no earlier submission is running."""
+    """Run a transaction that calls `Submission.reserve`, once no earlier submission is running."""
     while True:
         try:
             return run_transaction(work)

@@ -20,6 +20,8 @@ def _sign_in(server: SeededServer) -> Callable[..., None]:
 
     def submit(path: str, **fields: str) -> None:
         response = admin.post(path.format(**server.ids), common | fields)
+        if response.status_code == 409:  # The form came from no page, so one shows the details.
+            response = admin.send(path.format(**server.ids))
         assert response.status_code == 303, (path, admin.page.one("main").text)
 
     return submit

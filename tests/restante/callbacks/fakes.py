@@ -16,7 +16,7 @@ from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.dispatcher import Dispatcher
 from restante.callbacks.delivery.loop import DeliveryLoop
 from restante.callbacks.delivery.scheduler import CallbackLease, lease_callbacks
-from restante.callbacks.registration.approval import apply_decision
+from restante.callbacks.registration.approval import ApprovalTerms, apply_decision
 from restante.callbacks.registration.challenger import Challenger
 from restante.callbacks.registration.manage import (
     DEFAULT_IN_FLIGHT,
@@ -116,7 +116,9 @@ class Hooks:
     def decide_in(self, session: Session, one: Callback, step: CallbackTransition) -> Callback:
         """Apply a decision in an existing transaction."""
         who = AdminCaller(one.tenant_id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
-        return apply_decision(session, who, one.public_id, step, reason="agreed", url=one.url)
+        return apply_decision(
+            session, who, one.public_id, step, reason="agreed", terms=ApprovalTerms.of(one)
+        )
 
     def now(self, one: Callback) -> Callback:
         """Reload the callback."""
