@@ -226,6 +226,11 @@ class Callback(Resource):
         return self.challenge_latency_ms is not None
 
     @property
+    def waiting_since(self) -> datetime:
+        """When a callback that awaits approval passed the challenge for its current settings."""
+        return self.challenged_at or self.created_at
+
+    @property
     def is_paused(self) -> bool:
         """Return whether the endpoint must pass a challenge before it gets another delivery."""
         return self.circuit is Circuit.OPEN

@@ -89,8 +89,7 @@ def _current_note(health: Health, now: datetime) -> StepNote:
     callback = health.callback
     match health.condition:
         case Condition.PENDING_APPROVAL:
-            since = callback.challenged_at or callback.created_at
-            return StepNote(f"Waiting for {age(now - since)}")
+            return StepNote(f"Waiting for {age(now - callback.waiting_since)}")
         case Condition.CHALLENGE_FAILED:
             passed_at = callback.challenged_at
             return StepNote("Last passed " if passed_at else "Never passed", passed_at)

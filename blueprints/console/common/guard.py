@@ -105,6 +105,7 @@ def permission_required(
             if permission is not None and not current_user.can(permission):
                 raise roles.permission_error(permission)
             if needs_sudo and not current_user.in_sudo_mode:
+                saved_forms.check_before_confirmation(session, form, path)
                 raise roles.SudoRequired
             saved_forms.check_submitted_form(session, form, path)
             return None if own_transactions else view(session, **path)

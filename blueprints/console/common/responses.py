@@ -204,7 +204,12 @@ def nearest_page(*, max_length: int = _MAX_STORED_URL_LENGTH) -> str:
         page = safe_next_url(url, max_length=max_length)
     else:
         page = referring_page(max_length=max_length)
-    path = request.path
+    return page or nearest_parent_page()
+
+
+def nearest_parent_page() -> str:
+    """Return the console page whose path is the longest start of the request's, or the home page."""
+    page, path = None, request.path
     while page is None and path:
         page, path = safe_next_url(path), path.rpartition("/")[0]
     return page or home_url()

@@ -29,6 +29,7 @@ from blueprints.console.common.responses import (
     MAX_URL_LENGTH,
     match_rule,
     nearest_page,
+    nearest_parent_page,
     requested_url,
 )
 from blueprints.console.common.sensitive_actions import Description, SensitiveAction
@@ -178,6 +179,14 @@ def read_confirmed_id() -> str:
     return request.form.get(SAVED_FORM_FIELD, "").partition(".")[0]
 
 
+def check_before_confirmation(
+    session: Session, form: SavedForm, variables: Mapping[str, str]
+) -> None:
+    """Raise DetailsChanged at once, so that the member does not confirm a form in vain."""
+    if form.shows is not None and SHOWN_FIELD in request.form:
+        require_unchanged(form.shows(session, variables))
+
+
 def check_submitted_form(session: Session, form: SavedForm, variables: Mapping[str, str]) -> None:
     """Restore the draft that the request confirms, if any, and check what the member has seen.
 
@@ -197,6 +206,7 @@ def check_submitted_form(session: Session, form: SavedForm, variables: Mapping[s
             "The details of this action changed after you saw them. Nothing was changed. "
             "Go back, and review them again.",
             title="The details have changed",
+            back_url=nearest_parent_page(),
         )
 
 

@@ -12,7 +12,13 @@ from werkzeug import Response
 
 from blueprints.console.callbacks.commands import load_agent_commands
 from blueprints.console.common import current_user, permission_required, render_form
-from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
+from blueprints.console.common.forms import (
+    FormError,
+    check_reason,
+    paging,
+    parse_count,
+    read_reason,
+)
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_names, load_slugs
 from restante.accounts.agents import change_agent
@@ -238,30 +244,34 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
     return _render_removal(session, agent_id)
 
 
-def _show_use(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
-    return _describe_use(load_inbox(session, ids["agent_id"]))
+def _show_status(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    return {"Status": load_inbox(session, ids["agent_id"]).agent.status}
 
 
-def _describe_use(inbox: InboxOverview) -> dict[str, str]:
-    """Say whether the agent is in use. The counts of a busy one would never stay the same."""
-    waiting = (Status.PENDING, Status.SCHEDULED, Status.CLAIMED)
-    has_events = any(inbox.counts[status] for status in waiting)
-    return {
-        "Status": inbox.agent.status,
-        "Events to cancel": "One or more" if has_events else "None",
-    }
+def _count_unfinished(inbox: InboxOverview) -> int:
+    return sum(inbox.counts[s] for s in (Status.PENDING, Status.SCHEDULED, Status.CLAIMED))
 
 
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Permission.AGENTS_WRITE, shows=_show_use, draft_label="Remove agent")
+@permission_required(Permission.AGENTS_WRITE, shows=_show_status, draft_label="Remove agent")
 def remove(session: Session, agent_id: str) -> Response:
-    """Remove the agent permanently, after checking the reason and the typed name."""
-    agent = load_inbox(session, agent_id).agent
+    """Remove the agent permanently, after checking the reason, the typed name and the count.
+
+    A busy inbox would never keep its count, so the second attempt also covers later events.
+    """
+    inbox = load_inbox(session, agent_id)
+    agent, counted = inbox.agent, parse_count(request.form.get("counted", ""))
     if error := check_reason(MAX_REMOVAL_REASON_LENGTH):
         return _render_removal(session, agent_id, FormError(error, field="audit_reason"))
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one
         error = "The name does not match. Type the agent's name exactly as shown."
         return _render_removal(session, agent_id, FormError(error, field="typed"))
+    if counted is not None and _count_unfinished(inbox) > counted:
+        error = (
+            "More events arrived after you opened this page, so nothing was changed. Review the "
+            "new counts. If you continue, events that arrive from now on are cancelled too."
+        )
+        return _render_removal(session, agent_id, FormError(error, status=409))
     admin, kind = current_user.admin, PrincipalKind.AGENT
     changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=read_reason())
     return redirect(url_for("console.inboxes.show", agent_id=changed.public_id), 303)
@@ -282,7 +292,8 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         inbox=inbox,
         agent=inbox.agent,
         count_cap=INBOX_COUNT_CAP,
-        shown=_describe_use(inbox),
+        shown={"Status": inbox.agent.status},
+        counted="" if error and error.status == 409 else _count_unfinished(inbox),
         in_flight=count_held(session, admin, inbox.agent.id),
         assignment_count_cap=COUNT_CAP,
         grants=len(get_grants(session, inbox.agent.id)),

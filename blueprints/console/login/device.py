@@ -72,7 +72,8 @@ def confirm(session: Session) -> ResponseReturnValue:
 
 def _name_agent(session: Session, fields: Mapping[str, str]) -> dict[str, str]:
     """Name the chosen agent. The code is not looked up, because a wrong one would not be counted."""
-    agent_id = fields.get("agent", "")
+    if not (agent_id := fields.get("agent")):
+        return {"Agent": "The agent that the device asked for"}
     return {} if agent_id == _NEW_AGENT else name_targets(session, {"agent_id": agent_id})
 
 

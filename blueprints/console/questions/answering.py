@@ -56,6 +56,8 @@ def show(session: Session, event_id: str) -> Response:
 
 def _resume_answer(session: Session, event_id: str) -> Response:
     question = _load_question(session, event_id)
+    if question.answer is not None and question.answer.email == current_user.member.email:
+        return redirect(url_for("console.questions.show", event_id=event_id), 303)
     if question.state is not answering.QuestionState.OPEN:
         return _render_question(session, question, FormError(status=409))
     if not is_background_request():

@@ -18,6 +18,7 @@ from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, AnswerersF
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
 from restante.accounts.clients import lock_live_client
 from restante.accounts.names import MAX_NAME_LENGTH
+from restante.accounts.projects import load_projects
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import PrincipalKind
 from restante.permissions.roles import Permission
@@ -41,8 +42,9 @@ class QuestionInboxForm(EditForm):
 @blueprint.get("/questions/inboxes/new")
 @permission_required(Permission.AGENTS_WRITE)
 def new(session: Session) -> Response:
-    """Show the form for a new question inbox, with the admin and one project preselected."""
-    project = min(load_slugs(session), default="")
+    """Show the form for a new question inbox, with the admin and the oldest project preselected."""
+    projects = load_projects(session, current_user.admin.tenant_id)
+    project = min(projects, key=lambda slug: projects[slug].id, default="")
     form = QuestionInboxForm(project=project, answered_by=[current_user.member.email])
     return _render_form(session, form)
 
@@ -72,7 +74,8 @@ def create(session: Session) -> Response:
         return _render_form(session, form)
     url = url_for("console.inboxes.show", agent_id=encode_id(Prefix.AGENT, agent_id))
     link = Markup('<a href="{}">{}</a>').format(url, untrusted(form.name.data, 60))
-    flash("Question inbox created. Agents can now send questions to the inbox " + link + ".")
+    askers = f"Agents in the project {form.project.data}" if form.project.data else "Agents"
+    flash(f"Question inbox created. {askers} can now send questions to the inbox " + link + ".")
     return redirect(url_for("console.questions.index"), 303)
 
 

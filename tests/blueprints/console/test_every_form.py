@@ -27,8 +27,8 @@ from tests.support.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-NOT_ECHOED = {"public_jwk", "token", "secret", "link", "typed"}
-"""A refused form asks again for a secret, and for the text that confirms a deletion."""
+NOT_ECHOED = {"public_jwk", "token", "secret", "link"}
+"""A refused form asks again for a secret."""
 
 
 @pytest.fixture

@@ -143,6 +143,17 @@ def test_path_that_changes_during_the_confirmation_is_not_approved(
     assert NEW_URL in browser.page.text
 
 
+def test_change_is_shown_before_the_confirmation(
+    world: World, agent: Caller, owner: Member
+) -> None:
+    callback_id, browser = registered(agent), signed_in(world, owner)
+    browser.get(f"/callbacks/{callback_id}")
+    change_callback(agent, callback_id, mode="notify")
+    world.pass_time(SUDO_SECONDS)
+    browser.send(f"/callbacks/{callback_id}/approve")
+    assert browser.heading == CHANGED
+
+
 def test_callback_that_changes_during_its_check_is_not_approved(
     world: World, agent: Caller, owner: Member, service: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -332,6 +343,7 @@ def test_agent_is_not_removed_with_work_that_the_page_did_not_show(
     browser: Browser, alice: Caller, bob: Caller
 ) -> None:
     action = f"/inboxes/{alice.id}/remove"
+    bob.publish(alice)
     browser.get(action)
     bob.publish(alice)
     assert browser.send(action, typed="alice").status_code == 409

@@ -55,6 +55,9 @@ def test_edited_proposal_returns_with_its_question(world: World, alice: Caller) 
     assert "Your answer has not been sent yet" in browser.page.text
     assert {"amount", "payee"} <= {label.text for label in browser.page.all("label")}
     assert {"field-0": "7", "field-1": "bob"}.items() <= browser.page.form(path).items()
+    resumed = browser.answer.request.path
+    browser.send(path, decision="edit")
+    assert browser.get(resumed).location == path
 
 
 def test_member_learns_that_an_interrupted_form_was_not_saved(world: World) -> None:

@@ -136,8 +136,11 @@ def test_changing_the_people_needs_an_admin_with_a_recent_sign_in(
     assert admin.get(f"admin/agents/{alice.id}").json["answered_by"] == ["ops@example.com"]
 
 
-def test_new_inbox_form_preselects_one_project(world: World, alice: Caller) -> None:
+def test_new_inbox_form_preselects_the_oldest_project(world: World, admin: Caller) -> None:
+    assert admin.post("admin/projects", {"slug": "billing"}).status_code == 201
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(NEW)
     options = browser.page.one("select", id="project").all("option")
     assert [option.text for option in options if "selected" in option.attributes] == ["main"]
+    browser.submit(NEW, name="replies")
+    assert "Agents in the project main can now send questions" in browser.page.text
