@@ -49,9 +49,9 @@ class CallbackDecisionRequest(RequestModel):
 class ExpectedCallback(RequestModel):
     """The fields of a callback that an approval covers, as the caller has read them."""
 
-    url: str
-    mode: Literal["notify", "deliver"]
-    projects: list[str] | None
+    url: str = Field(description="The whole URL.")
+    mode: Literal["notify", "deliver"] = Field(description="What the URL receives.")
+    projects: list[str] | None = Field(description="The projects, or null for all granted ones.")
 
 
 class CallbackApprovalRequest(CallbackDecisionRequest):

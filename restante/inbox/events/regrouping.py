@@ -32,7 +32,7 @@ def _list_varied_causes(session: Session) -> list[tuple[bytes, str]]:
     key = EventFailure.tenant_id, EventFailure.failure_signature
     varies = func.min(EventFailure.message) != func.max(EventFailure.message)
     query = select(*key).where(_IS_QUARANTINED).group_by(*key).having(varies)
-    return list(session.execute(query).tuples())
+    return [(row.tenant_id, row.failure_signature) for row in session.execute(query)]
 
 
 def _split_cause(session: Session, tenant_id: bytes, signature: str) -> None:

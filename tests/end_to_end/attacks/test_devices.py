@@ -178,9 +178,9 @@ def test_member_of_another_tenant_cannot_approve(bob: Attacker, manager: MemberS
         )
         assert foreign.status_code == nobody.status_code == 404
         pages = [
-            re.sub(rb"<code>[^<]*</code>|Signed in [^<]* ago", b"", page.data).replace(
-                code.encode(), b""
-            )
+            re.sub(
+                rb'<code>[^<]*</code>|Signed in [^<]* ago|"form_key" value="[^"]*"', b"", page.data
+            ).replace(code.encode(), b"")
             for page, code in ((foreign, begun["user_code"]), (nobody, "ZZZZZ-XXXXX"))
         ]
         assert pages[0] == pages[1]

@@ -41,7 +41,9 @@ _READ_FACTS = """() => [
     part.innerText.split("\\n")),
   ...[...document.querySelectorAll("link, script, main :is(a, form, use)")].map((element) =>
     ["href", "src", "action"].map((name) => element.getAttribute(name)).join(" ")),
-  ...[...document.querySelectorAll("main :is(input:not([name=form_key]), textarea, select, button)")].map(
+  // A poll keeps a form's key, and the values that the member first saw.
+  ...[...document.querySelectorAll("main :is(input, textarea, select, button)")].filter(
+    (field) => !["form_key", "shown_values"].includes(field.name)).map(
     (field) => [field.name, field.value, field.checked, field.disabled].join(" ")),
   `${document.querySelectorAll("canvas").length} charts`,
 ]"""

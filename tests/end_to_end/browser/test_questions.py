@@ -127,7 +127,7 @@ def test_typed_response_survives_a_new_sign_in(browser: Browser, tmp_path: Path)
             page.goto(f"/sign-in/{link}")
             press(page, "Sign in")
             expect(page.get_by_label("Your response")).to_have_value(text)
-            press(page, "Send answer")
+            press(page, "Send response")
             expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
         assert asker.get(f"events/{event_id}").json["result"]["value"].strip() == text.strip()
 

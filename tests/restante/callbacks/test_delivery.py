@@ -399,6 +399,6 @@ def test_callback_is_resumed_only_for_the_reviewed_url(hooks: Hooks, inbox: Agen
     inbox.publish()
     reviewed = hooks.decide(hooks.active(inbox), CallbackTransition.SUSPEND)
     reviewed.url += "/previous"
-    with pytest.raises(CallbackConflict, match="URL changed"):
+    with pytest.raises(CallbackConflict, match=r"has changed .*\(url\)"):
         hooks.decide(reviewed, CallbackTransition.RESUME)
     assert hooks.pass_once() == 0

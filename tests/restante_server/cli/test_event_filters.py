@@ -163,7 +163,9 @@ def test_wrong_filter_starts_no_job(surfaces: Surfaces) -> None:
     for action in ALL:
         response = surfaces.api.post(f"admin/{action}", {"filter": {"type": None}})
         assert pointers(response) == ["/filter/type"]
-        for wrong in ({"type": ""}, {"tpye": "order"}):
+        # Only the form that cancels events has a field for each filter, which may be blank.
+        blank = [] if action == "events/cancel" else [{"type": ""}]
+        for wrong in (*blank, {"tpye": "order"}):
             browser.get(f"/{action}?project=main")
             typed = {"typed": "3"} if action.endswith("discard") else {}
             assert browser.send(f"/{action}", -1, **wrong, **typed).status_code == 422

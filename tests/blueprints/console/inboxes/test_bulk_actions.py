@@ -9,13 +9,17 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.forms import read_fields
 from tests.blueprints.support.administration import run_bulk_jobs
 from tests.support.world import Caller, World, verbs
 
 
 def start_cancel(browser: Browser, **fields: Any) -> None:
     """Submit the dry run that the browser shows, and run the job."""
-    form = browser.page.form("/events/cancel", -1) | {"audit_reason": "Obsolete", **fields}
+    form = read_fields(browser.page.find_form("/events/cancel")) | {
+        "audit_reason": "Obsolete",
+        **fields,
+    }
     assert browser.post("/events/cancel", form).status_code == 303
     run_bulk_jobs(browser.world)
 

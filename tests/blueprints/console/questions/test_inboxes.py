@@ -142,5 +142,5 @@ def test_new_inbox_form_preselects_the_oldest_project(world: World, admin: Calle
     browser.get(NEW)
     options = browser.page.one("select", id="project").all("option")
     assert [option.text for option in options if "selected" in option.attributes] == ["main"]
-    browser.submit(NEW, name="replies")
+    browser.submit(NEW, name="replies", project="main")
     assert "Agents in the project main can now send questions" in browser.page.text

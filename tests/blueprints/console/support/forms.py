@@ -43,15 +43,7 @@ class Form:
     element: Element
 
     def read(self) -> dict[str, list[str]]:
-        """Return what a browser would submit, with the form's last button."""
-        fields: dict[str, list[str]] = {}
-        for control in self.element:
-            if (name := control.attributes.get("name")) and (text := _read(control)) is not None:
-                fields.setdefault(name, []).append(text)
-        button = ([None, *self.element.all("button")])[-1]
-        if button is not None and "name" in button.attributes:
-            fields[button.attributes["name"]] = [button.attributes.get("value", "")]
-        return fields
+        return read_fields(self.element)
 
     def has_action(self, element: Element) -> bool:
         """Return whether another form element posts to the same path."""
@@ -72,6 +64,18 @@ class Form:
                 )
             )
         ]
+
+
+def read_fields(form: Element) -> dict[str, list[str]]:
+    """Return what a browser would submit, with the form's last button."""
+    fields: dict[str, list[str]] = {}
+    for control in form:
+        if (name := control.attributes.get("name")) and (text := _read(control)) is not None:
+            fields.setdefault(name, []).append(text)
+    button = ([None, *form.all("button")])[-1]
+    if button is not None and "name" in button.attributes:
+        fields[button.attributes["name"]] = [button.attributes.get("value", "")]
+    return fields
 
 
 def _read(control: Element) -> str | None:

@@ -78,9 +78,6 @@ class Element:
             sent["scope"] = [
                 box.attributes["value"] for box in found.all("input", name="scope", checked="")
             ]
-        for select in (one for one in inside if one.tag == "select"):
-            for option in select.all("option", selected=""):
-                sent[select.attributes["name"]] = option.attributes["value"]
         areas = [one for one in inside if one.tag == "textarea"]
         return sent | {one.attributes["name"]: one.raw.removeprefix("\n") for one in areas}
 

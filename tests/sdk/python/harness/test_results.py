@@ -195,7 +195,8 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
 
     for decision, error in (("respond", "not_confirmed"), ("accept", "on_result_exit_1")):
         (question_id,) = wait_until(list_open, "a question")
-        questions.answer(Mock(event_id=question_id), decision, response="Later.")
+        typed = {"response": "Later."} if decision == "respond" else {}
+        questions.answer(Mock(event_id=question_id), decision, **typed)
         assert error in str(station.wait(event_id).last_error)
         person.page = parse(person.http.get("/quarantine/redrive", params={"event": event_id}).text)
         person.send("/quarantine/redrive", audit_reason="Test")
