@@ -11,7 +11,7 @@ from restante_agent.callbacks import Receiver
 
 
 def handle(delivery: Delivery) -> dict[str, bool]:
-    print("Received", delivery.event.event_id, delivery.event.payload, flush=True)
+    print(f"Received {delivery.event.event_id} {delivery.event.payload}", flush=True)
     return {"received": True}  # The publisher can read this result.
 
 
