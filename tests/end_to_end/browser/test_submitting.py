@@ -7,7 +7,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, Page, Request, expect
+from playwright.sync_api import Browser, Page, Request, Response, expect
 
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
@@ -61,13 +61,16 @@ def double_click_form(page: Page, form: Form) -> list[Request] | None:
 
     page.on("request", record)
     slow_down(page)
-    with page.expect_response(
-        lambda response: response.request in requests and response.status != 303
-    ):
+    with page.expect_response(lambda response: response.request in requests and is_last(response)):
         double_click(button)
     slow_down(page, milliseconds=0)
     page.remove_listener("request", record)
     return requests
+
+
+def is_last(response: Response) -> bool:
+    """Return whether no navigation follows, which would abort that of the next form."""
+    return response.status != 303 and not {"hx-redirect", "hx-refresh"} & response.headers.keys()
 
 
 _SET_FIELD = """(form, [name, text]) => {
