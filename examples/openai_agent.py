@@ -1,4 +1,4 @@
-"""Run an OpenAI Agents SDK agent for each event. Set MODEL to use a real model.
+"""Run a durable OpenAI Agents SDK agent for each event. Set MODEL to use a real model.
 
 pip install ./sdk/python openai-agents
 source instance/demo-agent.env
@@ -9,10 +9,11 @@ import asyncio
 import os
 
 import openai
-from agents import Agent, ItemHelpers, MaxTurnsExceeded, RunConfig, Runner
+from agents import Agent, ItemHelpers, MaxTurnsExceeded, RunConfig
 from agents.testing import ScriptedModel, assistant_message
 
 from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
+from restante_agent.contrib.openai_agents import RestanteRunner
 
 # These errors are not the event's fault, so the worker waits instead of using up its attempts.
 OUTAGE_ERRORS = (
@@ -41,8 +42,9 @@ async def handle(delivery):
     print(event)
     if not isinstance(event.payload.get("text"), str):
         return Reject("The payload must have a string field named text.")
+    prompt, config = render_untrusted(event), create_run_config()
     try:
-        run = await Runner.run(assistant, render_untrusted(event), run_config=create_run_config())
+        run = await RestanteRunner.run(assistant, prompt, run_config=config)
     except MaxTurnsExceeded as error:
         return Reject(str(error))
     return {"answer": ItemHelpers.text_message_outputs(run.new_items)}

@@ -1,4 +1,4 @@
-"""Run a pydantic-ai agent for each event. Set MODEL to use a real model.
+"""Run a durable Pydantic AI agent for each event. Set MODEL to use a real model.
 
 pip install ./sdk/python pydantic-ai-slim
 source instance/demo-agent.env
@@ -13,6 +13,7 @@ from pydantic_ai import Agent, UsageLimitExceeded, exceptions
 from pydantic_ai.models.test import TestModel
 
 from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
+from restante_agent.contrib.pydantic_ai import RestanteDurability
 
 # These errors are not the event's fault, so the worker waits instead of using up its attempts.
 OUTAGE_ERRORS = (
@@ -37,6 +38,7 @@ assistant = Agent(
     os.environ.get("MODEL") or test_model,
     instructions="Answer the question in the payload's text field. Decline any other request.",
     output_type=Answer,
+    capabilities=[RestanteDurability()],
 )
 
 

@@ -18,6 +18,7 @@ from tests.end_to_end.acceptance import github_bodies, verifiers
 from tests.simulations.chaos import clocks
 from tests.support.databases import mariadb
 from tests.support.programs import (
+    ai_sdk,
     axe_core,
     chromium,
     conda,
@@ -78,6 +79,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "A2A JavaScript client": install_javascript_client,
     "SmolLM2": local_model.install_model,
     "agent frameworks": launch.install_frameworks,
+    "Vercel's AI SDK": ai_sdk.install,
     "openapi-python-client": generators.install_python_generator,
     "openapi-typescript": generators.install_typescript_generator,
     "OpenAPI Generator": openapi_generator.install_java_libraries,

@@ -1,5 +1,5 @@
 export type { AgentOptions, Delivery, Handler } from "./types/agent.js";
-export { Ack, Agent, AttemptFailed, Outage, Reject, Release, Turn } from "./types/agent.js";
+export { Ack, Agent, AttemptFailed, currentDelivery, Outage, Reject, Release, Turn } from "./types/agent.js";
 export type { ClientOptions, Publication, PublishOptions } from "./types/client.js";
 export { Client, catchUp, getDeliveryReport, MemoryView, pages, renderUntrusted } from "./types/client.js";
 export {

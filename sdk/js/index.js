@@ -16,6 +16,7 @@ export {
   Unreachable,
   VersionConflict,
 } from "./lib/errors.js";
+export { currentDelivery } from "./lib/handler_run.js";
 export { parseJson, stringifyJson } from "./lib/json.js";
 export { version } from "./lib/platform.js";
 export { Ack, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";

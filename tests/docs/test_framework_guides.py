@@ -12,16 +12,19 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from restante_agent.testing import get_questions, get_saved_steps, make_delivery, run_handler
 from tests.docs.checkout import Checkout, follow, serve_demo
 from tests.docs.frameworks import openai_variables, run_with_frameworks, use_cached_frameworks
 from tests.docs.pages import Block, blocks
+from tests.sdk.js.node_tests import NEWEST_NODE, install_node, with_package_and_ai_sdk
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.scripted_model import Script, ToolCall, scripted_model
+from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
 
 pytestmark = [
     pytest.mark.version_matrix(reason="runs the guide's program for each agent framework"),
@@ -31,7 +34,12 @@ pytestmark = [
 FRAMEWORK_PAGE = "use-an-agent-framework.md"
 CONNECT_PAGE = "connect-claude-code-or-codex.md"
 LISTENER_PAGE = "run-a-coding-agent-for-each-event.md"
-FRAMEWORKS = ["LangGraph", "pydantic-ai", "the OpenAI Agents SDK"]
+FRAMEWORKS = {
+    "LangGraph": ("openai:scripted", "langgraph_inbox.py"),
+    "Pydantic AI": ("openai:scripted", "pydantic_ai_inbox.py"),
+    "the OpenAI Agents SDK": ("scripted", "openai_inbox.py"),
+}
+"""The name of the scripted model in each Python framework, and its example with MCP tools."""
 QUESTION = "What is the capital of France?"
 AS_AGENT = Block("", "sh", "source instance/demo-agent.env")
 # Most tests discard the sample event first, so that the model sees only their own.
@@ -75,6 +83,14 @@ def run(checkout: Checkout, page: str, steps: list[Block], variables: Mapping[st
     follow(replace(checkout, environment={**checkout.environment, **variables}), steps)
 
 
+def select_model(framework: str, model: ScriptedModel) -> dict[str, str]:
+    return {
+        "MODEL": FRAMEWORKS[framework][0],
+        "OPENAI_API_KEY": "unused",
+        **openai_variables(model),
+    }
+
+
 def call_tools(*calls: ToolCall) -> Script:
     for call in calls:  # noqa: UP028 - `yield from` cannot forward the outputs to a tuple
         yield call
@@ -82,9 +98,9 @@ def call_tools(*calls: ToolCall) -> Script:
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_example_answers_without_an_api_key(checkout: Checkout, framework: str) -> None:
-    _, start, _ = read_section(FRAMEWORK_PAGE, f"Use {framework}")
+    *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
     result: dict[str, object] = {"answer": "This is a test answer."}
-    if framework == "pydantic-ai":
+    if framework == "Pydantic AI":
         result["needs_review"] = False
     run(checkout, FRAMEWORK_PAGE, [in_background(start), *ask_and_expect(result)], {})
 
@@ -93,13 +109,13 @@ def test_example_answers_without_an_api_key(checkout: Checkout, framework: str) 
 def test_model_variable_selects_a_real_model(checkout: Checkout, framework: str) -> None:
     result: dict[str, object] = {"answer": "Done."}
     script = call_tools()
-    if framework == "pydantic-ai":
+    if framework == "Pydantic AI":
         result["needs_review"] = True
         script = call_tools(("final_result", result))
     *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
     with scripted_model(script) as model:
         steps = [EMPTY_INBOX, in_background(start), *ask_and_expect(result)]
-        run(checkout, FRAMEWORK_PAGE, steps, openai_variables(model))
+        run(checkout, FRAMEWORK_PAGE, steps, select_model(framework, model))
     (request,) = model.requests
     assert re.search(f"begin untrusted.*{QUESTION}.*end untrusted", json.dumps(request))
 
@@ -111,13 +127,33 @@ def test_model_acks_an_event_with_mcp_tools(checkout: Checkout, framework: str) 
         assert lease is not None
         assert "completed" in (yield "ack", {"lease": lease[1], "result": "Hello."})
 
-    *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
-    exports = Block("", "sh", "\n".join(re.findall(r"^export .*", start.text, re.MULTILINE)))
-    section = read_section(FRAMEWORK_PAGE, f"MCP tools in {framework}")
+    start = Block("", "sh", f"python examples/mcp_tools/{FRAMEWORKS[framework][1]}")
     with scripted_model(script()) as model:
-        steps = [exports, *section, Block("", "text", "Done.")]
-        run(checkout, FRAMEWORK_PAGE, steps, openai_variables(model))
+        steps = [start, Block("", "text", "Done.")]
+        run(checkout, FRAMEWORK_PAGE, steps, select_model(framework, model))
     assert model.finished
+
+
+def test_ai_sdk_example_answers_without_an_api_key(checkout: Checkout) -> None:
+    with_package_and_ai_sdk(checkout.folder)
+    _, start = read_section(FRAMEWORK_PAGE, "Use Vercel's AI SDK")
+    start = replace(start, text=start.text.splitlines()[-1])
+    path = f"{install_node(NEWEST_NODE).parent}:{checkout.environment['PATH']}"
+    steps = [in_background(start), *ask_and_expect({"answer": "This is a test answer."})]
+    run(checkout, FRAMEWORK_PAGE, steps, {"PATH": path})
+
+
+def test_tools_wait_for_an_agent_and_for_an_approval(capsys: pytest.CaptureFixture[str]) -> None:
+    program: dict[str, Any] = {"__name__": "refund_agent"}
+    for block in read_section(FRAMEWORK_PAGE, "Approve a tool"):
+        exec(compile(block.text, "guide", "exec", dont_inherit=True), program)  # noqa: S102
+    steps, answers = {}, {}
+    for answer in ({"result": "A fact."}, {"decision": "edit", "value": {"amount": 9}}, None):
+        delivery = make_delivery(steps=steps, answers=answers)
+        output, steps = run_handler(program["handle"], delivery), get_saved_steps(delivery)
+        answers |= dict.fromkeys(get_questions(delivery).keys() - answers, answer)
+    assert json.loads(output) == {"refund": "Done.", "research": "A fact."}
+    assert capsys.readouterr().out == "Refunded 9.\n"
 
 
 # Adds a second node that fails once. The fake model's answers are numbered.
@@ -137,7 +173,8 @@ builder.add_edge("answer", "review")
 def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
     with (checkout.folder / "examples/langgraph_agent.py").open("a") as example:
         example.write(FAIL_ONCE)
-    program, start = read_section(FRAMEWORK_PAGE, "Resume after a crash with a checkpointer")
+    (program,) = read_section(FRAMEWORK_PAGE, "Resume after a crash with a checkpointer")
+    start = Block("", "sh", "python resumable_agent.py")
     steps = [EMPTY_INBOX, program, in_background(start), Block("", "text", "TimeoutError")]
     run(checkout, FRAMEWORK_PAGE, [*steps, *ask_and_expect({"answer": "First answer."})], {})
 

@@ -9,8 +9,12 @@ from pathlib import Path
 
 import psutil
 import pytest
+from pydantic_ai import Agent as Assistant
+from pydantic_ai.models.openai import OpenAIChatModel
+from pydantic_ai.providers.openai import OpenAIProvider
 
-from restante_agent import Event, render_untrusted
+from restante_agent import Agent, Event, render_untrusted
+from restante_agent.contrib.pydantic_ai import RestanteDurability
 from restante_agent.types.inbox import Producer
 from tests.docs.guide_agent import GuideAgent
 from tests.sdk.python.real_server import start_sdk_server
@@ -97,6 +101,36 @@ def test_answers_a_waiting_question_and_a_killed_server_uses_no_attempt(
     wait_until(lambda: "An outage began" in agent.process.log.read_text(), "an outage")
     model.start()
     assert "Paris" in agent.expect("completed", interrupted)["answer"]
+
+
+def test_pydantic_ai_job_repeats_no_call_of_the_real_model(
+    model: LocalModel, agent: GuideAgent
+) -> None:
+    provider = OpenAIProvider(base_url=f"{model.url}/v1", api_key="unused")
+    writer = Assistant(
+        OpenAIChatModel("local", provider=provider),
+        model_settings={"temperature": 0, "max_tokens": 40},
+        capabilities=[RestanteDurability()],
+    )
+    reports = []
+
+    def handle(delivery):
+        if "text" in delivery.payload:  # The agent answers its own question.
+            model.process.kill()
+            return "Sounds right."
+        run = writer.run_sync(QUESTION)
+        reports.append(delivery.run)
+        review = delivery.ask("review", agent.account.client_id, {"text": run.output})
+        return [run.output, review.value, run.usage.input_tokens, run.usage.output_tokens]
+
+    event_id = agent.publish(topic="France")
+    with agent.account.client() as client:
+        Agent(client, handle, state_dir=agent.folder / "state").run(until_empty=True)
+        draft, review, *tokens = client.receipts.get(event_id).result
+    assert ("Paris" in draft, review) == (True, "Sounds right.")
+    first, second = reports
+    assert ([first.input_tokens, first.output_tokens], second) == (tokens, None)
+    assert min(tokens) > 0
 
 
 def test_prompt_beyond_the_context_is_not_an_outage(model: LocalModel, agent: GuideAgent) -> None:

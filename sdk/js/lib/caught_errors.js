@@ -25,7 +25,7 @@ export class CaughtErrors {
   /** Return the saved error of this call of a step, if it has one. */
   findSaved(name) {
     const described = this.#saved.get(name)?.[this.#thrown.get(name)?.length ?? 0];
-    return described && rebuild(described);
+    return described && rebuildError(described);
   }
 
   /** Note that a call of a step has thrown `error`. */
@@ -38,7 +38,7 @@ export class CaughtErrors {
     const changes = [];
     for (const [name, thrown] of this.#thrown) {
       const saved = this.#saved.get(name) ?? [];
-      const added = thrown.slice(saved.length).map(describe);
+      const added = thrown.slice(saved.length).map(describeError);
       if (added.length && !Object.hasOwn(finished, name)) changes.push([name, [...saved, ...added]]);
     }
     return this.#apply(changes);
@@ -68,7 +68,7 @@ const permitsRetry = ({ status, question, answered_by: person, result }) =>
 const shorten = (text) => text.slice(0, MAX_TEXT_LENGTH).replace(/\p{Surrogate}/gu, "?");
 
 /** Return an error's message, and its name and other fields that are texts, numbers or booleans. */
-function describe(error) {
+export function describeError(error) {
   const fields = Object.entries({ name: error?.name, ...(typeof error === "object" && error) })
     .filter(([, value]) => ["string", "boolean"].includes(typeof value) || Number.isFinite(value))
     .map(([name, value]) => [name, typeof value === "string" ? shorten(value) : value]);
@@ -76,7 +76,7 @@ function describe(error) {
 }
 
 /** A class of the application cannot be found by its name, so such an error returns as an Error with that `name`. */
-function rebuild({ message, fields }) {
+export function rebuildError({ message, fields }) {
   const Kind = [TypeError, RangeError, SyntaxError].find(({ name }) => name === fields.name) ?? Error;
   return Object.assign(new Kind(message), fields);
 }

@@ -24,10 +24,18 @@ import { Steps } from "./steps.js";
  * @import { AgentOptions, Ending, Handler, Log, Outcome, StepStore } from "./types.js"
  */
 
-const MAX_NAME_LENGTH = 100;
+export const MAX_NAME_LENGTH = 100;
 /** An interrupted handler that still makes calls after this many refusals or seconds may be retrying forever. */
 const MAX_REFUSALS = 1000;
 const MAX_REFUSAL_SECONDS = 1;
+
+export function currentDelivery() {
+  const delivery = platform.handlerContext.getStore();
+  if (delivery) return delivery;
+  throw new errors.ConfigurationError(
+    "currentDelivery() works only while a handler runs, and needs AsyncLocalStorage. In a unit test, use runHandler().",
+  );
+}
 
 /** Implements delivery.step() and delivery.ask(), and derives the outcome of the run. */
 export class HandlerRun {
@@ -134,6 +142,7 @@ export class HandlerRun {
     }
   }
 
+  /** @returns {Promise<any>} */
   step(name, work) {
     return this.#start(name, this.hasHandlerEnded, (call) => this.steps.run(call, work));
   }

@@ -135,7 +135,7 @@ const instantiateOutcome = (value) =>
  * @returns {outcome is Turn | (Settlement & {ask: object})}
  */
 export const needsMoreScopes = (outcome) => outcome instanceof Turn || Boolean(leaseOutcome(outcome).ask);
-const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
+export const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
 const isResultOrAck = (value) => value instanceof Ack || !(operationOf(value) || isFailure(value));
 
 /**

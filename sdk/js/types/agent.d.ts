@@ -269,3 +269,9 @@ export class Agent {
   /** Stop claiming, let handlers finish within `drainSeconds`, and release the rest. A second call ends the wait. */
   stop(): void;
 }
+
+/**
+ * Return the running handler's delivery, for code that does not get it, such as an agent's tool.
+ * @throws ConfigurationError if no handler runs, or the runtime lacks AsyncLocalStorage.
+ */
+export function currentDelivery(): Delivery;

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject, Release, Turn
     from restante_agent.untrusted import render_untrusted
     from restante_agent.worker.agent import Agent, AsyncAgent
-    from restante_agent.worker.delivery import Delivery
+    from restante_agent.worker.delivery import Delivery, current_delivery
 
 else:
     # The same modules, with the slowest to import last.
@@ -50,6 +50,7 @@ else:
         "client",
         "memory",
         "reader",
+        "worker.delivery",
         "worker.agent",
     )
     _OTHER_MODULES = ("errors", "types", "outbox", "callbacks", "testing")
@@ -117,5 +118,6 @@ __all__ = [
     "catch_up",
     "catch_up_async",
     "caused_by",
+    "current_delivery",
     "render_untrusted",
 ]

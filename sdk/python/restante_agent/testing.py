@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast
 from uuid import uuid4
 
 from restante_agent import _json, errors
+from restante_agent._internal.handler_context import get_handler_context, use_context
 from restante_agent.client import run_blocking
 from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
@@ -165,7 +166,8 @@ def _get_store(delivery: Delivery) -> _MemoryStore:
 @contextmanager
 def _applying_interruption(delivery: WorkerDelivery) -> Iterator[None]:
     try:
-        yield
+        with use_context(get_handler_context()._replace(delivery=delivery)):
+            yield
     except (Exception, BaseExceptionGroup, errors.HandlerExit):
         if delivery.interruption is None:
             raise

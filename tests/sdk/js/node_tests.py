@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.sdk.python.real_server import Account
 from tests.support.paths import ROOT
-from tests.support.programs import conda
+from tests.support.programs import ai_sdk, conda
 from tests.support.programs.npm import node
 from tests.support.programs.sentry import install_sentry_for_node
 from tests.support.programs.unavailable import skip_if_unavailable
@@ -50,6 +50,14 @@ def with_package_and_sentry(folder: Path) -> Path:
     """Link `restante-agent` and `@sentry/node` into `folder/node_modules`, and return the folder."""
     installed = skip_if_unavailable(install_sentry_for_node) / "node_modules" / "@sentry"
     (with_package(folder) / "node_modules" / "@sentry").symlink_to(installed)
+    return folder
+
+
+def with_package_and_ai_sdk(folder: Path) -> Path:
+    """Link `restante-agent` and Vercel's AI SDK into `folder/node_modules`, and return the folder."""
+    installed, modules = skip_if_unavailable(ai_sdk.install), with_package(folder) / "node_modules"
+    for name in ("ai", "@ai-sdk", "zod"):
+        (modules / name).symlink_to(installed / name)
     return folder
 
 

@@ -39,6 +39,7 @@ class HandlerContext(NamedTuple):
         waiting: Returns a context manager for a block in which the handler waits for an agent.
         project: The event's project, or None outside a handler.
         agent_id: The agent that handles the event. If it is None, any agent counts as that one.
+        delivery: The handler's `Delivery`, if it runs in this process.
 
     """
 
@@ -46,6 +47,7 @@ class HandlerContext(NamedTuple):
     waiting: Callable[[], AbstractContextManager[object]] = nullcontext
     project: str | None = None
     agent_id: str | None = None
+    delivery: object = None
 
 
 current_handler: ContextVar[HandlerContext | None] = ContextVar("restante_handler", default=None)

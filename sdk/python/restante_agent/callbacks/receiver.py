@@ -192,7 +192,9 @@ class Receiver:
     ) -> Action | None:
         """Call the handler and return what to send to the server, or None if it has stopped."""
         event = delivery.event
-        context = HandlerContext(event.event_id, project=event.project, agent_id=self._agent_id)
+        context = HandlerContext(
+            event.event_id, project=event.project, agent_id=self._agent_id, delivery=delivery
+        )
         try:
             with use_context(context), trace_handler(event) as delivery.traceparent:
                 try:

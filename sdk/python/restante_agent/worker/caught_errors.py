@@ -34,7 +34,7 @@ class CaughtErrors:
     def raise_saved(self, name: str) -> None:
         """Raise the saved error of this call of a step, if it has one."""
         for described in self._saved.get(name, [])[len(self._raised.get(name, ())) :]:
-            raise _rebuild(described)
+            raise rebuild_error(described)
 
     def record(self, name: str, error: Exception) -> None:
         """Note that a call of a step has raised `error`."""
@@ -43,7 +43,7 @@ class CaughtErrors:
     def keep(self, finished: Collection[str]) -> Step | None:
         """Return the step to save before a question, or None if no unfinished step has a new error."""
         changes = {
-            name: [*saved, *map(_describe, raised[len(saved) :])]
+            name: [*saved, *map(describe_error, raised[len(saved) :])]
             for name, raised in list(self._raised.items())
             if name not in finished and len(raised) > len(saved := self._saved.get(name, []))
         }
@@ -74,7 +74,7 @@ def _permits_retry(answer: SavedAnswer) -> bool:
     return answer.answered_by is None or answer.result["decision"] in ("accept", "edit")
 
 
-def _describe(error: Exception) -> dict[str, Any]:
+def describe_error(error: Exception) -> dict[str, Any]:
     """Return an error's classes, its text, and its attributes that are small JSON values."""
     fields = {}
     for name in ("args", "errno", *vars(error)):
@@ -87,7 +87,7 @@ def _describe(error: Exception) -> dict[str, Any]:
     return {"classes": classes, "message": text, "fields": fields}
 
 
-def _rebuild(described: Mapping[str, Any]) -> Exception:
+def rebuild_error(described: Mapping[str, Any]) -> Exception:
     """Return an error of the nearest class that is loaded and can be created without arguments."""
     for module, name in described.get("classes", ()):
         with suppress(Exception):

@@ -6,11 +6,12 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import replace
 from threading import Event, Lock
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, Unpack, cast, overload
 
 from restante_agent import _json
 from restante_agent._internal.checks import check_seconds
 from restante_agent._internal.clock import elapsed_seconds
+from restante_agent._internal.handler_context import current_handler
 from restante_agent.errors import Stopped
 from restante_agent.types import (
     Answer,
@@ -22,6 +23,7 @@ from restante_agent.types import (
 )
 from restante_agent.types.claims import wrap_progress
 from restante_agent.types.outcomes import Waiting
+from restante_agent.worker.interruptions import Interruptions
 from restante_agent.worker.journal import CompletedEvent
 from restante_agent.worker.steps import Steps, StepStore
 
@@ -268,6 +270,28 @@ class Delivery:
         self.progress = progress
 
 
+def current_delivery() -> Delivery:
+    """Return the running handler's delivery, for code that does not get it, such as an agent's tool.
+
+    >>> facts = await current_delivery().ask("facts", "researcher", {"text": question})
+
+    Raises:
+        RuntimeError: No handler runs, or this thread does not have the handler's context variables.
+
+    """
+    if (delivery := find_current_delivery()) is None:
+        raise RuntimeError(
+            "current_delivery() works only while a handler runs. In a unit test, use run_handler."
+            " In a thread of your own, use asyncio.to_thread or contextvars.copy_context().run."
+        )
+    return delivery
+
+
+def find_current_delivery() -> WorkerDelivery | None:
+    context = current_handler.get()
+    return cast("WorkerDelivery | None", context and context.delivery)
+
+
 class WorkerDelivery(Delivery):
     """A delivery with the state of its lease, which only the SDK uses."""
 
@@ -332,6 +356,11 @@ class WorkerDelivery(Delivery):
     def waits_for_steps(self) -> bool:
         """Whether the handler's steps only wait for the server."""
         return self._steps is not None and self._steps.is_waiting
+
+    @property
+    def interruptions(self) -> Interruptions:
+        """The running steps, and the means to interrupt them. Raises Stopped after the handler."""
+        return self._get_steps().interruptions
 
     @property
     def interruption(self) -> BaseException | None:

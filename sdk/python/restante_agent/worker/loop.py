@@ -343,7 +343,8 @@ class Worker:
     def _enter_handler(self, delivery: WorkerDelivery) -> Iterator[None]:
         """Tell the clients that are used in the block which event is being handled."""
         event, waiting = delivery.event, partial(self._waiting, delivery)
-        context = HandlerContext(event.event_id, waiting, event.project, self._client.agent_id)
+        agent_id = self._client.agent_id
+        context = HandlerContext(event.event_id, waiting, event.project, agent_id, delivery)
         token = current_handler.set(context)
         with self._state.changed:
             self._waits[delivery] = 0

@@ -1,0 +1,184 @@
+"""What the adapters share: they name, save and approve the calls of an agent's run in the same way.
+
+A call is named by its place, such as ``support:model:3`` or ``support:tool:3.1:send_mail``. The name
+starts with the enclosing step, if there is one, because a replay skips the runs inside a saved step.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from threading import Lock
+from typing import Any, NamedTuple, NoReturn
+from weakref import WeakKeyDictionary
+
+from restante_agent.errors import AskFailed
+from restante_agent.types import RunReport
+from restante_agent.types.outcomes import Reject
+from restante_agent.worker.caught_errors import describe_error, rebuild_error
+from restante_agent.worker.delivery import WorkerDelivery
+from restante_agent.worker.steps import MAX_NAME_LENGTH
+
+Function = Callable[[], Awaitable[Any]]
+
+
+class Verdict(NamedTuple):
+    """The arguments that a person has approved for a tool, or else what to tell the model."""
+
+    arguments: dict[str, Any] | None = None
+    refusal: str = ""
+
+
+@dataclass
+class _Series:
+    """The runs of one agent in one step or handler, which follow each other."""
+
+    count: int = 0
+    is_running: bool = False
+    failed_runs: str = ""
+    unsaved_errors: dict[str, Any] = field(default_factory=dict)
+
+
+_series: WeakKeyDictionary[WorkerDelivery, dict[object, _Series]] = WeakKeyDictionary()
+_lock = Lock()
+
+
+@asynccontextmanager
+async def start_run(
+    delivery: WorkerDelivery, agent_name: str, approvals: str
+) -> AsyncIterator[AgentRun]:
+    """Count the block as the next run of an agent. `approvals` is the inbox for its questions."""
+    step = delivery.interruptions.current_step
+    with _lock:
+        series = _series.setdefault(delivery, {}).setdefault((step, agent_name), _Series())
+        overlaps, series.is_running = series.is_running, True
+    if overlaps:
+        await refuse(
+            delivery,
+            f"Two runs of the agent {agent_name!r} overlap, so a replay could not tell them apart."
+            ' Put each run in a step of its own, as in delivery.step(f"mail-{mail.id}", ...), or'
+            " give the agents different names.",
+        )
+    series.count += 1
+    # If a failed run succeeds in a replay, the handler can start other runs after it.
+    number = f"#{series.count}{series.failed_runs}" if series.count > 1 else ""
+    prefix = f"{step.name}/{agent_name}{number}" if step else f"{agent_name}{number}"
+    run = AgentRun(delivery, prefix, approvals, series.unsaved_errors)
+    try:
+        yield run
+        await run.save_errors()
+    except BaseException:
+        series.failed_runs += f"!{series.count}"
+        raise
+    finally:
+        series.is_running = False
+
+
+async def refuse(delivery: WorkerDelivery, reason: str) -> NoReturn:
+    """Move the event to quarantine, whatever the framework or the handler does with the exception."""
+    await delivery.interruptions.interrupt(Reject(f"not_durable: {reason}"), is_async=True)
+
+
+class AgentRun:
+    """One run of a framework's agent in a handler.
+
+    Attributes:
+        turn: The number of the model calls that have finished.
+
+    """
+
+    def __init__(
+        self, delivery: WorkerDelivery, prefix: str, approvals: str, unsaved_errors: dict[str, Any]
+    ) -> None:
+        self.delivery, self.turn = delivery, 0
+        self._prefix, self._approvals = prefix, approvals
+        self._finished: Counter[str] = Counter()
+        self._unsaved_errors = unsaved_errors
+        self._saved_errors: dict[str, Any] = {}
+
+    def locate_tool(self, position: int | str, tool_name: str) -> str:
+        """Return the place of the tool call at a position in the model's latest response."""
+        return f"tool:{self.turn}.{position}:{tool_name}"
+
+    async def call_model(self, function: Function) -> Any:
+        """Return the JSON of the next model call. A retry or a fallback model takes the same place."""
+        place = f"model:{self.turn + 1}"
+        self._unsaved_errors.pop(self._name(place), None)
+        await self.save_errors()
+        response = await self.call(place, function)
+        self.turn += 1
+        return response
+
+    async def call(self, place: str, function: Function) -> Any:
+        """Return the JSON that `function` returns, as a step. A place can have several in turn."""
+        earlier = self._finished[place]
+        name = self._name(f"{place}#{earlier + 1}" if earlier else place)
+
+        async def call_function() -> dict[str, Any]:
+            return {"result": await function()}
+
+        try:
+            saved = self._saved_errors.get(name) or await self.delivery.step(name, call_function)
+        except Exception as error:
+            self._unsaved_errors[name] = describe_error(error)
+            raise
+        self._unsaved_errors.pop(name, None)
+        if "error" in saved:
+            self._saved_errors[name] = saved
+            raise rebuild_error(saved["error"])
+        self._finished[place] += 1
+        return saved["result"]
+
+    async def save_errors(self) -> None:
+        """Save the errors that the agent has gone on after, as the results of their calls.
+
+        Otherwise, a replay could succeed there, and then no longer fit the calls that follow.
+        """
+        while self._unsaved_errors:
+            name, error = self._unsaved_errors.popitem()
+            await self.delivery.step(name, {"error": error}.copy)
+
+    def report(self, input_tokens: int, output_tokens: int, cost_usd: float | None = None) -> None:
+        """Add a new model call to the run report. Call this in its step, which then carries it."""
+        with _lock:
+            old = self.delivery.run or RunReport()
+            self.delivery.run = replace(
+                old,
+                turns=(old.turns or 0) + 1,
+                input_tokens=(old.input_tokens or 0) + input_tokens,
+                output_tokens=(old.output_tokens or 0) + output_tokens,
+                cost_usd=old.cost_usd if cost_usd is None else (old.cost_usd or 0) + cost_usd,
+            )
+
+    def has_open_approval(self, place: str) -> bool:
+        """Return whether a person was asked about a call that has no result yet.
+
+        That answer counts even if the tool's own rule no longer requires an approval.
+        """
+        name, event = self._name(place), self.delivery.event
+        return name in (event.answers or {}) and name not in (event.steps or {})
+
+    async def ask_for_approval(self, place: str, tool_name: str, arguments: object) -> Verdict:
+        """Ask a person whether a tool may run with these arguments."""
+        question = {
+            "text": f"Run the tool {tool_name} with these arguments?",
+            "proposal": arguments,
+        }
+        try:
+            answer = await self.delivery.ask(self._name(place), self._approvals, question)
+        except AskFailed:
+            return Verdict(refusal="The tool did not run, because nobody approved this call.")
+        if answer.decision in ("accept", "edit") and isinstance(answer.value, dict):
+            return Verdict(answer.value)
+        reply = f" The reply was: {answer.value}" if answer.decision and answer.value else ""
+        return Verdict(refusal=f"The tool did not run, because no person approved it.{reply}")
+
+    def _name(self, place: str) -> str:
+        name = f"{self._prefix}:{place}"
+        if len(name) <= MAX_NAME_LENGTH:
+            return name
+        digest = hashlib.sha256(name.encode()).hexdigest()[:16]
+        return f"{digest}…{name[len(digest) + 1 - MAX_NAME_LENGTH :]}"

@@ -1,0 +1,199 @@
+/** The adapter for Vercel's AI SDK, with the real AI SDK and a scripted model. */
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { generateText, jsonSchema, stepCountIs, ToolLoopAgent, tool } from "ai";
+import { MockLanguageModelV4 } from "ai/test";
+import { currentDelivery, Outage } from "restante-agent";
+import { durable } from "restante-agent/ai-sdk";
+import { getQuestions, makeDelivery, runHandler } from "restante-agent/testing";
+import { z } from "zod";
+
+const SEND = ["send", { text: "Hello" }];
+const APPROVAL = "bot:tool:1.1:send";
+
+/** Return an agent whose model makes each list of calls in turn, and then repeats the prompt and the outputs. */
+function build(turns = [], { tools, send: fields, ...settings } = {}) {
+  const state = { prompts: [], sent: [], failing: new Set() };
+  const doGenerate = async ({ prompt }) => {
+    const { text } = prompt[0].content[0];
+    if (state.failing.has(text)) throw new RangeError("The model is down.");
+    state.prompts.push(text);
+    const calls = turns[prompt.filter(({ role }) => role === "assistant").length];
+    const outputs = prompt.flatMap(({ role, content }) => (role === "tool" ? content : []));
+    const toCall = ([toolName, input], n) => ({
+      type: "tool-call",
+      toolCallId: `call_${n}`,
+      toolName,
+      input: JSON.stringify(input),
+    });
+    const answer = { type: "text", text: [text, ...outputs.map(({ output }) => output.value)].join(" | ") };
+    return {
+      content: calls?.map(toCall) ?? [answer],
+      finishReason: { unified: calls ? "tool-calls" : "stop" },
+      usage: { inputTokens: { total: 10 }, outputTokens: { total: 2 } },
+      providerMetadata: { gateway: { cost: "0.25" } },
+      warnings: [],
+    };
+  };
+  const execute = ({ text }) => state.sent.push(text) && `sent ${text}`;
+  const send = tool({ inputSchema: z.object({ text: z.string() }), execute, ...fields });
+  const model = new MockLanguageModelV4({ doGenerate });
+  state.settings = { model, tools: { send, ...tools }, stopWhen: stepCountIs(9), ...settings };
+  state.agent = durable(new ToolLoopAgent({ id: "bot", ...state.settings }));
+  state.run = async (prompt) =>
+    (await state.agent.generate({ prompt: typeof prompt === "string" ? prompt : "Go" })).text;
+  return state;
+}
+
+/** Gives each run of a handler the steps of the earlier ones. */
+function startJob(handler) {
+  const job = { steps: {}, answers: {} };
+  job.run = () => {
+    job.delivery = makeDelivery({}, { steps: job.steps, answers: job.answers });
+    return runHandler(handler, job.delivery).finally(() => (job.steps = job.delivery.event.steps));
+  };
+  return job;
+}
+
+const makeTool = (execute) => tool({ inputSchema: jsonSchema({ type: "object" }), execute });
+
+test("a replay repeats no call and reports no tokens", async () => {
+  const { run, prompts, sent } = build([[SEND, ["send", { text: "Bye" }]], [SEND]]);
+  const job = startJob(run);
+  assert.equal(await job.run(), "Go | sent Hello | sent Bye | sent Hello");
+  assert.deepEqual(job.delivery.run, { turns: 3, inputTokens: 30, outputTokens: 6, costUsd: 0.75 });
+  const names = ["model:1", "tool:1.1:send", "tool:1.2:send", "model:2", "tool:2.1:send", "model:3"];
+  assert.deepEqual(new Set(Object.keys(job.steps)), new Set(names.map((name) => `bot:${name}`)));
+  assert.equal(await job.run(), "Go | sent Hello | sent Bye | sent Hello");
+  assert.deepEqual([prompts.length, sent.length, job.delivery.run], [3, 3, null]);
+});
+
+test("generateText is durable too, with a model from prepareStep", async () => {
+  const { settings, prompts } = build([[SEND]]);
+  const call = { ...settings, model: build().settings.model, prepareStep: () => ({ model: settings.model }) };
+  const job = startJob(async () => (await durable(generateText)({ ...call, prompt: "Go" })).text);
+  for (const _ of [1, 2]) assert.equal(await job.run(), "Go | sent Hello");
+  assert.deepEqual([prompts.length, Object.keys(job.steps)[0]], [2, "agent:model:1"]);
+});
+
+test("the agent works outside a handler", async () => {
+  assert.equal(await build([[SEND]]).run(), "Go | sent Hello");
+  const { content } = await build([[SEND]], { send: { needsApproval: true } }).agent.generate({ prompt: "Go" });
+  assert.equal(content.at(-1).type, "tool-approval-request");
+  assert.throws(currentDelivery, /runHandler/);
+});
+
+test("an error that the model has seen is saved", async () => {
+  let calls = 0;
+  const flaky = makeTool(() => Promise.reject(new Error(`No route ${++calls}`)));
+  const job = startJob(build([[["flaky", {}]]], { tools: { flaky } }).run);
+  await job.run();
+  delete job.steps["bot:model:2"];
+  assert.deepEqual([await job.run(), calls], ["Go | Error: No route 1", 1]);
+});
+
+test("a tool's outcome or a refused step is neither saved nor shown to the model", async () => {
+  for (const [execute, expected] of [
+    [() => Promise.reject(new Outage("The shop is down.")), Outage],
+    [() => "x".repeat(9 << 20), { reason: /^step_too_large/ }],
+  ]) {
+    const { run, prompts } = build([[["odd", {}]]], { tools: { odd: makeTool(execute) } });
+    const job = startJob(run);
+    await assert.rejects(job.run(), expected);
+    assert.deepEqual([Object.keys(job.steps), prompts], [["bot:model:1"], ["Go"]]);
+  }
+});
+
+test("a tool waits for an answer after its sibling is saved", async () => {
+  const research = makeTool(async function* () {
+    yield "Asking";
+    yield (await currentDelivery().ask("facts", "researcher", {})).value;
+  });
+  const { run, sent } = build([[["research", {}], SEND]], { tools: { research } });
+  const job = startJob(run);
+  assert.deepEqual([await job.run(), "bot:tool:1.2:send" in job.steps], [undefined, true]);
+  job.answers.facts = { result: "Paris" };
+  assert.deepEqual([await job.run(), sent], ["Go | Paris | sent Hello", ["Hello"]]);
+});
+
+const MARKS = [
+  { send: { needsApproval: true } },
+  { send: { needsApproval: ({ text }) => text === "Hello" } },
+  { toolApproval: { send: "user-approval" } },
+  { toolApproval: { send: () => ({ type: "user-approval" }) } },
+  { toolApproval: () => "user-approval" },
+];
+
+test("a marked tool runs only as a person has approved it", async () => {
+  for (const [answer, texts, output] of [
+    ["accept", ["Hello"], /sent Hello/],
+    [{ decision: "edit", value: { text: "Hi" } }, ["Hi"], /sent Hi/],
+    [{ decision: "edit", value: { txet: "Hi" } }, [], /invalid/],
+    [{ decision: "edit", value: "Hi" }, [], /did not run/],
+    [{ decision: "respond", value: "Be formal." }, [], /Be formal/],
+    ["decline", [], /did not run/],
+    [{ status: "expired" }, [], /did not run/],
+    [{ result: { decision: "accept", value: { text: "Hello" } } }, [], /did not run/],
+  ]) {
+    for (const mark of MARKS) {
+      const { run, sent } = build([[SEND]], mark);
+      const job = startJob(run);
+      assert.equal(await job.run(), undefined);
+      const { to, payload } = getQuestions(job.delivery)[APPROVAL];
+      assert.deepEqual([to, payload.proposal, sent], ["approvals", { text: "Hello" }, []]);
+      job.answers[APPROVAL] = answer;
+      for (const _ of [1, 2]) assert.match(await job.run(), output);
+      assert.deepEqual(sent, texts);
+    }
+  }
+});
+
+test("each call needs its own approval, also if the model repeats its IDs", async () => {
+  const { run, sent } = build([[SEND, SEND], [SEND]], MARKS[0]);
+  const job = startJob(run);
+  for (const decision of ["accept", "decline", "accept"]) {
+    assert.equal(await job.run(), undefined);
+    job.answers[Object.keys(getQuestions(job.delivery)).find((name) => !job.answers[name])] = decision;
+  }
+  assert.ok(await job.run());
+  assert.equal(sent.length, 2);
+});
+
+test("a refusal counts after the rule has changed, and a rule's own denial stands", async () => {
+  const { run, sent } = build([[SEND]]);
+  assert.match(await runHandler(run, makeDelivery({}, { answers: { [APPROVAL]: "decline" } })), /did not run/);
+  const denied = build([[SEND]], { toolApproval: { send: "denied" } });
+  await startJob(denied.run).run();
+  assert.deepEqual([sent, denied.sent], [[], []]);
+});
+
+test("overlapping runs of one agent and streams are refused", async () => {
+  const { run, agent } = build();
+  await assert.rejects(startJob(() => Promise.allSettled([run("a"), run("b")])).run(), { reason: /step of its own/ });
+  await assert.rejects(startJob(() => agent.stream({ prompt: "Go" })).run(), { reason: /use generate/ });
+});
+
+test("runs in steps can overlap and be skipped", async () => {
+  const { run, prompts } = build();
+  const job = startJob(async ({ step }) => [
+    ...(await Promise.all(["a", "b"].map((name) => step(name.repeat(99), () => run(name))))),
+    await run("c"),
+    await run("d"),
+  ]);
+  for (const _ of [1, 2]) assert.deepEqual(await job.run(), [..."abcd"]);
+  assert.deepEqual(prompts.sort(), [..."abcd"]);
+});
+
+test("a run after a failed one keeps its own results", async () => {
+  const { run, prompts, failing } = build();
+  const job = startJob(async () => [await run("a").catch(() => run("fallback")), await run("b")]);
+  failing.add("a");
+  await job.run();
+  failing.clear();
+  for (const expected of ["fallback", "a"]) {
+    assert.deepEqual(await job.run(), [expected, "b"]);
+    delete job.steps["bot:model:1"];
+  }
+  assert.deepEqual(prompts, ["fallback", "b", "a", "b"]);
+});
