@@ -79,7 +79,7 @@ def imports(path: Path) -> list[str]:
 def test_browser_entry_points_import_only_files_of_the_package() -> None:
     visited, pending = (
         set(),
-        [PACKAGE / "index.js", PACKAGE / "callbacks.js", PACKAGE / "testing.js"],
+        [PACKAGE / name for name in ("index.js", "ai_sdk.js", "callbacks.js", "testing.js")],
     )
     while pending:
         path = pending.pop()

@@ -47,19 +47,22 @@ class RestanteRunner:
         """Run an agent like `Runner.run`. `approvals` is the question inbox for its tools."""
         if (delivery := find_current_delivery()) is None:
             return await agents.Runner.run(starting_agent, input, **options)
-        if options.get("session") is not None:
-            await refuse(
-                delivery,
-                "Each replay would add its messages to the session again. Read and write the"
-                " session in steps, and pass its items as the input.",
-            )
         config = options.pop("run_config", None) or agents.RunConfig()
         config = agents.RunConfig(**config) if isinstance(config, dict) else config
+        if options.get("session") is not None or config.sandbox is not None:
+            await refuse(
+                delivery,
+                "Each replay would change the session or the sandbox again. Read and write a"
+                " session in steps, or put a whole run of Runner into one step.",
+            )
         async with start_run(delivery, starting_agent.name, approvals) as run:
             adapter = _Adapter(run, config.model_provider)
             config = replace(config, model=adapter.wrap_model(config.model), model_provider=adapter)
             agent = adapter.wrap_agent(starting_agent)
-            result = await agents.Runner.run(agent, input, run_config=config, **options)
+            try:
+                result = await agents.Runner.run(agent, input, run_config=config, **options)
+            finally:
+                adapter.unwrap_agents()
         if result.interruptions:
             await refuse(
                 delivery,
@@ -80,7 +83,7 @@ class _Adapter(agents.ModelProvider):
 
     def __init__(self, run: AgentRun, provider: agents.ModelProvider) -> None:
         self._run, self._provider = run, provider
-        self._agents: dict[int, Agent[Any]] = {}
+        self._agents: dict[int, tuple[Agent[Any], Agent[Any]]] = {}
         self._policies: dict[str, Any] = {}
         self._places: dict[str, str] = {}
         self._refusals: dict[str, str] = {}
@@ -93,11 +96,16 @@ class _Adapter(agents.ModelProvider):
 
     def wrap_agent(self, agent: Agent[Any]) -> Agent[Any]:
         if id(agent) not in self._agents:
-            self._agents[id(agent)] = wrapped = copy(agent)
+            self._agents[id(agent)] = agent, (wrapped := copy(agent))
             wrapped.model = self.wrap_model(agent.model)
             wrapped.handoffs = [self._wrap_handoff(target) for target in agent.handoffs]
             wrapped.get_all_tools = partial(self._list_tools, agent)  # type: ignore[method-assign]
-        return self._agents[id(agent)]
+        return self._agents[id(agent)][1]
+
+    def unwrap_agents(self) -> None:
+        """Make the copies equal to their originals, because a caller can run `last_agent` again."""
+        for agent, wrapped in self._agents.values():
+            wrapped.__dict__ = dict(vars(agent))
 
     def _wrap_handoff(self, target: Agent[Any] | Handoff[Any, Any]) -> Any:
         if isinstance(target, Agent):

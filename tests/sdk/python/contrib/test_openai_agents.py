@@ -56,6 +56,21 @@ async def test_calls_after_a_handoff_are_saved(wrap):
 
 
 @pytest.mark.anyio
+async def test_last_agent_can_run_again():
+    agent, config = build_agent(), {"tracing_disabled": True}
+
+    async def handle(_):
+        first = await RestanteRunner.run(agent, "a", run_config=config)
+        return await RestanteRunner.run(first.last_agent, "b", run_config=config)
+
+    job = Job(handle)
+    result = await job.run()
+    assert (result.final_output, list(job.steps)) == ("b", ["bot:model:1", "bot#2:model:1"])
+    assert result.last_agent == agent
+    assert await run_openai_agent(result.last_agent, "c") == "c"
+
+
+@pytest.mark.anyio
 @pytest.mark.slow
 async def test_tool_of_an_mcp_server_is_approved_and_saved():
     command = {"command": sys.executable, "args": ["-c", MCP_SERVER]}
