@@ -142,8 +142,14 @@ class RestanteServer:
         return agents
 
 
+def create_bench_project(session: Session, tenant_id: bytes) -> None:
+    """Create a project that deletes a payload on completion, as the compared queues do."""
+    create_project(session, tenant_id, PROJECT).keep_payload_seconds = 0
+    session.flush()
+
+
 def _create_tenant(session: Session, *, require_signatures: bool) -> tuple[bytes, EnrolledClient]:
     tenant = create_tenant(session, "bench", require_signatures=require_signatures)
-    create_project(session, tenant.id, PROJECT)
+    create_bench_project(session, tenant.id)
     scopes = list(PRODUCER_SCOPES)
     return tenant.id, create_service(session, tenant.id, name="producer", scopes=scopes)

@@ -14,10 +14,9 @@ from sqlalchemy.orm import Session
 
 from bench.harness.clients import PROJECT, HTTPConnection
 from bench.harness.noise import RawRequest
-from bench.harness.servers import RestanteServer
+from bench.harness.servers import RestanteServer, create_bench_project
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.ids import Prefix, encode_id
@@ -177,7 +176,7 @@ class NoisyTenant:
 
 def _create_tenant(session: Session) -> tuple[EnrolledClient, list[EnrolledClient]]:
     tenant_id = create_tenant(session, "noisy", require_signatures=False).id
-    create_project(session, tenant_id, PROJECT)
+    create_bench_project(session, tenant_id)
     service = create_service(session, tenant_id, name="noise", scopes=list(SERVICE_SCOPES))
     agents = [
         create_agent(session, tenant_id, name=f"agent-{n}", grants=AGENT_SCOPES)

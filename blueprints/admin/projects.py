@@ -14,7 +14,11 @@ from blueprints.api_common.idempotency import run_once
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
 from restante.errors import LimitReached
-from restante.models.accounts import DEFAULT_MAX_HOPS
+from restante.models.accounts import (
+    DEFAULT_KEEP_PAYLOAD_DAYS,
+    DEFAULT_KEEP_PAYLOAD_SECONDS,
+    DEFAULT_MAX_HOPS,
+)
 from restante.permissions.roles import Permission
 
 router = Router(admin, tag="Projects")
@@ -60,7 +64,7 @@ class UpdateProjectRequest(RequestModel):
     )
     keep_payload_seconds: Annotated[
         int, Field(ge=0, le=tenant_projects.MAX_KEEP_PAYLOAD_SECONDS), JSON_INT
-    ] = Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
+    ] = Field(default=DEFAULT_KEEP_PAYLOAD_SECONDS, description=_KEEP_PAYLOAD_DESCRIPTION)
     max_attempts: Annotated[int, Field(ge=1, le=tenant_projects.MAX_ATTEMPTS), JSON_INT] | None = (
         Field(default=None, description=_MAX_ATTEMPTS_DESCRIPTION)
     )
@@ -95,7 +99,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "slug": "main",
     "on_quarantine": "skip",
     "max_hops": DEFAULT_MAX_HOPS,
-    "keep_payload_seconds": 0,
+    "keep_payload_seconds": DEFAULT_KEEP_PAYLOAD_SECONDS,
     "max_attempts": None,
     "backoff": None,
     "created_at": "2031-05-01T09:30:00.125000Z",
@@ -106,7 +110,8 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "/projects",
     access=any_permission(Permission.AGENTS_WRITE),
     summary="Create a project",
-    description="Creates a project. Grants for all projects (`*`) cover it in tokens that are "
+    description="Creates a project, which keeps the payloads of completed events for "
+    f"{DEFAULT_KEEP_PAYLOAD_DAYS} days. Grants for all projects (`*`) cover it in tokens that are "
     "issued from now on. A slug that is already taken returns 422.",
     examples={"basic": {"slug": "main"}},
     response_examples={"created": PROJECT_EXAMPLE},

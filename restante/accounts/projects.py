@@ -44,7 +44,6 @@ def create_project(
     tenant_id: bytes,
     slug: str,
     *,
-    keep_payload_seconds: int = 0,
     backoff: Mapping[str, float] | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> Project:
@@ -65,7 +64,6 @@ def create_project(
         project_id=new_id(),
         tenant_id=tenant_id,
         slug=slug,
-        keep_payload_seconds=keep_payload_seconds,
         backoff=_check_backoff(session, backoff),
         created_at=database_now(session),
     )
@@ -149,19 +147,13 @@ def can_receive(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) 
 
 MAX_HOPS = 1_000_000
 MAX_ATTEMPTS = 100
-SUGGESTED_KEEP_PAYLOAD_SECONDS = 7 * 86_400
-"""The setting of projects that `init`, the demo and the console create. The API's default is 0."""
 MAX_KEEP_PAYLOAD_SECONDS = 365 * 86_400
 
 
-def add_project(
-    session: Session, admin: AdminCaller, slug: str, *, keep_payload_seconds: int = 0
-) -> Project:
+def add_project(session: Session, admin: AdminCaller, slug: str) -> Project:
     """Create a project on behalf of an administrator, or raise ValidationFailed."""
     admin.require(Permission.AGENTS_WRITE)
-    return create_project(
-        session, admin.tenant_id, slug, keep_payload_seconds=keep_payload_seconds, audit=admin.audit
-    )
+    return create_project(session, admin.tenant_id, slug, audit=admin.audit)
 
 
 def read_project(

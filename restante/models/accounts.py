@@ -24,6 +24,8 @@ from restante.models.inbox import Presence
 from restante.models.types import ConvertedText, Id, ascii_text, enum_text, json_list
 
 DEFAULT_MAX_HOPS = 50
+DEFAULT_KEEP_PAYLOAD_DAYS = 7
+DEFAULT_KEEP_PAYLOAD_SECONDS = DEFAULT_KEEP_PAYLOAD_DAYS * 86_400
 
 
 HOUR = timedelta(hours=1)
@@ -118,7 +120,9 @@ class Project(Resource):
     created_at: Mapped[datetime]
     max_hops: Mapped[int] = mapped_column(default=DEFAULT_MAX_HOPS, server_default="50")
     """An event with more hops starts in quarantine."""
-    keep_payload_seconds: Mapped[int] = mapped_column(default=0, server_default="0")
+    keep_payload_seconds: Mapped[int] = mapped_column(
+        default=DEFAULT_KEEP_PAYLOAD_SECONDS, server_default="0"
+    )
     """How long members can still read the payload of a completed event."""
     max_attempts: Mapped[int | None]
     """The default attempts of new events. NULL means the server's setting."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -27,7 +28,14 @@ from restante.accounts.tenants import (
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.members.manage import list_members, list_platform_admins
-from restante.models.accounts import Client, ClientStatus, OnQuarantine, PrincipalKind, Project
+from restante.models.accounts import (
+    DEFAULT_KEEP_PAYLOAD_DAYS,
+    Client,
+    ClientStatus,
+    OnQuarantine,
+    PrincipalKind,
+    Project,
+)
 from restante.models.members import Member
 from restante.permissions.scopes import DEFAULT_AGENT_ACTIONS, ScopeAction, TenantScope
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
@@ -393,6 +401,12 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     project_id = encode_id(Prefix.PROJECT, found.id)
     text = describe_creation("project", slug, project_id, is_new=is_new)
     print_creation({"project_id": project_id}, text, is_new=is_new)
+    if is_new and not wants_json():
+        print_notice(
+            f"It keeps the payloads of completed events for {DEFAULT_KEEP_PAYLOAD_DAYS} days. To "
+            f"change that, run `restante project update --tenant {shlex.quote(tenant)} {slug} "
+            "--keep-payload-seconds SECONDS`."
+        )
 
 
 @base.command(

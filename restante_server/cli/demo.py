@@ -14,7 +14,7 @@ from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import add_grants, get_grants
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, create_project, load_projects
+from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, get_tenant
 from restante.audit.chain import record
@@ -104,13 +104,7 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
     if find_tenant(session, TENANT) is not None:
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
-    create_project(
-        session,
-        tenant.id,
-        PROJECT,
-        keep_payload_seconds=SUGGESTED_KEEP_PAYLOAD_SECONDS,
-        backoff=BACKOFF,
-    )
+    create_project(session, tenant.id, PROJECT, backoff=BACKOFF)
     agent = create_agent(session, tenant.id, name=AGENT, grants=GRANTS)
     scopes = [TenantScope.EVENTS_PUBLISH.value]
     producer = create_service(session, tenant.id, name="demo-producer", scopes=scopes)

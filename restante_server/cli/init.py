@@ -117,13 +117,7 @@ def _set_up(session: Session, email: str, name: str | None) -> tuple[Member, str
         return admin, create_link(session, admin, LinkPurpose.SIGN_IN, audit=audit), False
     name = name or DEFAULT_TENANT
     tenant = tenants.create_tenant(session, name, require_signatures=True, audit=audit)
-    projects.create_project(
-        session,
-        tenant.id,
-        PROJECT,
-        keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
-        audit=audit,
-    )
+    projects.create_project(session, tenant.id, PROJECT, audit=audit)
     accounts.create_member(session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit)
     create_approvals_inbox(session, tenant.id, audit)
     admin = accounts.get_member_by_email(session, email, tenant.id)

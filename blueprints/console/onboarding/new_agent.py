@@ -26,7 +26,7 @@ from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
-from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
+from restante.accounts.projects import add_project
 from restante.errors import LimitReached, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, parse_scope
@@ -122,8 +122,7 @@ def _prepare_scopes(session: Session, slugs: Sequence[str], project: str) -> lis
     if project not in slugs:
         if request.form.get("project"):
             raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
-        seconds = SUGGESTED_KEEP_PAYLOAD_SECONDS
-        add_project(session, current_user.admin, project, keep_payload_seconds=seconds)
+        add_project(session, current_user.admin, project)
     preset = PRESETS_BY_NAME.get(request.form.get("preset", ""))
     if preset is None:
         raise ValidationFailed.at("/preset", "does not exist. Choose a preset from the list")

@@ -14,7 +14,7 @@ from blueprints.console.common.forms import FormError, field_errors, paging
 from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
-from restante.models.accounts import OnQuarantine, Project
+from restante.models.accounts import DEFAULT_KEEP_PAYLOAD_DAYS, OnQuarantine, Project
 from restante.permissions.roles import Permission
 
 blueprint = Blueprint("projects", __name__)
@@ -115,11 +115,9 @@ def index(session: Session) -> Response:
 @permission_required(Permission.AGENTS_WRITE, draft_label="Create project")
 def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
-    slug, seconds = request.form.get("slug", "").strip(), projects.SUGGESTED_KEEP_PAYLOAD_SECONDS
+    slug = request.form.get("slug", "").strip()
     try:
-        project = projects.add_project(
-            session, current_user.admin, slug, keep_payload_seconds=seconds
-        )
+        project = projects.add_project(session, current_user.admin, slug)
     except ValidationFailed as error:
         return _render_list(session, FormError(errors=field_errors(error)))
     return redirect(url_for(".show", slug=project.slug), 303)
@@ -151,6 +149,7 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
         "console/tenant/projects.html",
         error=error,
         page=page,
+        keep_payload_days=DEFAULT_KEEP_PAYLOAD_DAYS,
         slug=request.form.get("slug", "").strip()[:64],
     )
 

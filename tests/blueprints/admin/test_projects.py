@@ -27,7 +27,7 @@ def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> No
         "slug": "mail",
         "on_quarantine": "skip",
         "max_hops": 50,
-        "keep_payload_seconds": 0,
+        "keep_payload_seconds": 7 * 86_400,
         "max_attempts": None,
         "backoff": None,
         "created_at": created.json["created_at"],
