@@ -23,6 +23,7 @@ from blueprints.console.common.shown import encode_shown
 from blueprints.console.common.submissions import get_form_key
 from blueprints.console.tenant import audit
 from restante.inbox.events.error_text import summarize_error
+from restante.models.accounts import DEFAULT_KEEP_PAYLOAD_DAYS
 from restante.reporting.inboxes.reasons import REASON_TEXTS
 from restante.sources.providers import PROVIDERS
 from restante_server.extensions import app_state
@@ -79,6 +80,7 @@ def install(app: Flask) -> None:
         datetime_field=filter_bar.format_datetime_field,
     )
     app.jinja_env.globals.update(
+        default_keep_payload_days=DEFAULT_KEEP_PAYLOAD_DAYS,
         get_form_key=get_form_key,
         encode_shown=encode_shown,
         reason_texts=REASON_TEXTS,

@@ -14,7 +14,7 @@ from blueprints.console.common.forms import FormError, field_errors, paging
 from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
-from restante.models.accounts import DEFAULT_KEEP_PAYLOAD_DAYS, OnQuarantine, Project
+from restante.models.accounts import OnQuarantine, Project
 from restante.permissions.roles import Permission
 
 blueprint = Blueprint("projects", __name__)
@@ -149,7 +149,6 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
         "console/tenant/projects.html",
         error=error,
         page=page,
-        keep_payload_days=DEFAULT_KEEP_PAYLOAD_DAYS,
         slug=request.form.get("slug", "").strip()[:64],
     )
 
