@@ -7,6 +7,7 @@ disabled or removed.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from sqlalchemy import Select, func, select
@@ -16,7 +17,7 @@ from restante import errors
 from restante.accounts import caps
 from restante.accounts.admin import AdminCaller
 from restante.accounts.default_project import find_only_project
-from restante.accounts.names import check_name
+from restante.accounts.names import check_name, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id, new_id
@@ -158,6 +159,35 @@ def update_source(
             session.flush()
         admin.record(session, Action.SOURCE_UPDATE, current.public_id, reason=", ".join(changed))
     return get_source(session, admin, public_id)
+
+
+def compare_settings(
+    session: Session, source: Source, settings: Mapping[str, Any]
+) -> dict[str, bool]:
+    """Return for each setting of `create_source` whether a source has it. An invalid one differs."""
+    newest_types = PROVIDERS[source.scheme].push_types + PROVIDERS[source.scheme].firing_types
+
+    def matches(name: str, value: Any) -> bool:
+        if name == "project":
+            return bool(value == source.project.slug)
+        if name == "recipients":
+            ids = (resolve_agent_id(session, source.tenant_id, text) for text in value)
+            public_ids = (encode_id(Prefix.AGENT, raw) for raw in ids)
+            return all(map(str.isprintable, value)) and set(public_ids) == set(source.recipients)
+        if name == "newest_only":
+            return bool(newest_types) and set(newest_types) <= set(source.supersede_types or ())
+        if name == "supersede_types" and settings.get("newest_only"):
+            value = [*value, *newest_types]
+        wanted, stored = _OPTIONAL_SETTINGS[name](name, value), getattr(source, name)
+        if isinstance(wanted, tuple):
+            return set(wanted) == set(stored or ())
+        return (wanted or None) == (stored or None)
+
+    results = dict.fromkeys(settings, False)
+    for name, value in settings.items():
+        with suppress(errors.ValidationFailed):
+            results[name] = matches(name, value)
+    return results
 
 
 def delete_source(session: Session, admin: AdminCaller, public_id: str) -> None:

@@ -97,12 +97,10 @@ class SourceSecrets:
         """
         secret_id = new_id()
         of_source = SourceSecret.source_id == source_id
-        is_current = of_source & SourceSecret.expires_at.is_(None)
-        row = session.scalar(select(SourceSecret).where(is_current))
-        current = None if row is None else self._decrypt(row)
-        if current is not None and compare_digest(current.encode(), secret.encode()):
+        if self.is_current(session, source_id, secret):
             return
-        if row is not None and current is None:
+        row = _find_current(session, source_id)
+        if row is not None and self._decrypt(row) is None:
             delete_secrets(session, source_id)  # Its secret key is lost.
         elif row is not None:
             row.expires_at = now + ROTATION_OVERLAP
@@ -116,6 +114,13 @@ class SourceSecrets:
             SourceSecret(secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted)
         )
         session.flush()
+
+    def is_current(self, session: Session, source_id: bytes, secret: str) -> bool:
+        """Return whether this is the source's newest secret."""
+        row = _find_current(session, source_id)
+        current = None if row is None else self._decrypt(row)
+        given = secret.encode(errors="surrogateescape")
+        return current is not None and compare_digest(current.encode(), given)
 
     def load_valid(self, session: Session, source_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that are valid at `now`.
@@ -137,6 +142,10 @@ class SourceSecrets:
             return self._encryptor.decrypt(row.secret_encrypted, context).decode()
         except DecryptionFailed:
             return None
+
+
+def _find_current(session: Session, source_id: bytes) -> SourceSecret | None:
+    return session.scalar(select(SourceSecret).filter_by(source_id=source_id, expires_at=None))
 
 
 def delete_secrets(session: Session, source_id: bytes, *, keep_current: bool = False) -> None:

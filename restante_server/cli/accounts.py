@@ -37,7 +37,7 @@ from restante.models.accounts import (
     Project,
 )
 from restante.models.members import Member
-from restante.permissions.scopes import DEFAULT_AGENT_ACTIONS, ScopeAction, TenantScope
+from restante.permissions.scopes import DEFAULT_AGENT_ACTIONS, ScopeAction, TenantScope, parse_scope
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
 from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, get_or_create, print_creation
@@ -377,6 +377,7 @@ def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
             s, name, require_signatures=not unsigned_ok, audit=command_audit_context()
         ),
         if_missing=if_missing,
+        compare=lambda _, existing: {"unsigned_ok": unsigned_ok != existing.require_signatures},
     )
     tenant_id = encode_id(Prefix.TENANT, found.id)
     text = describe_creation("tenant", name, tenant_id, is_new=is_new)
@@ -454,8 +455,19 @@ def agent_create(
             session, tenant_id, name=name, grants=scopes, audit=command_audit_context(), **options
         )
 
+    def compare(session: Session, existing: Client) -> dict[str, bool]:
+        return {
+            "grants": _has_exactly(session, existing, grants),
+            "capabilities": set(options["capabilities"]) == set(existing.capabilities),
+            "description": (options["description"] or "") == (existing.description or ""),
+            "a2a": options["a2a"] == existing.a2a,
+        }
+
     found, is_new = get_or_create(
-        _build_finder(tenant, PrincipalKind.AGENT, name), create, if_missing=if_missing
+        _build_finder(tenant, PrincipalKind.AGENT, name),
+        create,
+        if_missing=if_missing,
+        compare=compare,
     )
     a2a = found.a2a if isinstance(found, Client) else options["a2a"]
     _print_client(found, name, scopes, **(build_a2a_urls(found.public_id) if a2a else {}))
@@ -500,9 +512,16 @@ def service_create(tenant: str, name: str, *, scopes: Sequence[str], if_missing:
         )
 
     found, _ = get_or_create(
-        _build_finder(tenant, PrincipalKind.SERVICE, name), create, if_missing=if_missing
+        _build_finder(tenant, PrincipalKind.SERVICE, name),
+        create,
+        if_missing=if_missing,
+        compare=lambda session, existing: {"scopes": _has_exactly(session, existing, scopes)},
     )
     _print_client(found, name, scopes)
+
+
+def _has_exactly(session: Session, client: Client, scopes: Sequence[str]) -> bool:
+    return set(map(parse_scope, scopes)) == get_grants(session, client.id)
 
 
 def _list_default_scopes(tenant: str, actions: Sequence[ScopeAction]) -> list[str]:

@@ -187,7 +187,8 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 if_missing_option = click.option(
     "--if-missing",
     is_flag=True,
-    help="If it already exists, leave it unchanged, print no secret and exit with status 0.",
+    help="If it already exists, leave it unchanged, name the options that differ, print no secret "
+    "and exit with status 0.",
 )
 pagination_options = combine_options(
     click.option(

@@ -55,6 +55,7 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
             s, name, redirect_uris, audit=command_audit_context()
         ),
         if_missing=if_missing,
+        compare=lambda _, old: {"redirect_uris": set(redirect_uris) == set(old.redirect_uris)},
     )
     text = describe_creation("client", name, found.client_id, is_new=is_new)
     print_creation(_serialize(found), text, is_new=is_new)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 import click
+from click.core import ParameterSource
 from sqlalchemy.orm import Session
 
 from restante.accounts.tenants import get_tenant
@@ -23,6 +24,7 @@ def get_or_create(
     create: Callable[[Session], New],
     *,
     if_missing: bool,
+    compare: Callable[[Session, Existing], Mapping[str, bool]] = lambda *_: {},
 ) -> tuple[Existing | New, bool]:
     """Run `create`, unless `if_missing` is set and `find` returns something.
 
@@ -30,34 +32,51 @@ def get_or_create(
     unique index on the name, or a lock that `find` takes. The command prints a warning if it
     creates the object in a suspended `--tenant`.
 
+    `compare` says for each of the command's parameters whether an existing object matches it. A
+    warning names those that do not match and that the user has passed.
+
     Returns:
         The object, and whether this call created it.
     """
     tenant = click.get_current_context().params.get("tenant")
 
-    def work(session: Session) -> tuple[Existing | New, bool, bool]:
+    def work(session: Session) -> tuple[Existing | New, bool, str | None]:
         if if_missing and (existing := find(session)) is not None:
-            return existing, False, False
+            return existing, False, _describe_differences(compare(session, existing))
         created = create(session)
-        is_suspended = (
-            bool(tenant) and get_tenant(session, str(tenant)).status is TenantStatus.SUSPENDED
-        )
-        return created, True, is_suspended
+        warning = None
+        if tenant and get_tenant(session, str(tenant)).status is TenantStatus.SUSPENDED:
+            warning = (
+                f"the tenant {tenant!r} is suspended, so nothing in it works until you run "
+                "`restante tenant resume`"
+            )
+        return created, True, warning
 
     with open_database() as database:
         try:
-            found, is_new, is_suspended = database.run(work)
+            found, is_new, warning = database.run(work)
         except ValidationFailed:
             if not if_missing:
                 raise
             # Another command may have committed between `find` and the uniqueness check of `create`.
-            found, is_new, is_suspended = database.run(work)
-    if is_suspended:
-        print_notice(
-            f"Warning: the tenant {tenant!r} is suspended, so nothing in it works until you run "
-            "`restante tenant resume`."
-        )
+            found, is_new, warning = database.run(work)
+    if warning:
+        print_notice(f"Warning: {warning}.")
     return found, is_new
+
+
+def _describe_differences(matches: Mapping[str, bool]) -> str | None:
+    """Name the given options that do not match. Their values are left out, as one can be secret."""
+    context, names = click.get_current_context(), []
+    for option in context.command.params:
+        name = str(option.name)
+        is_given = context.get_parameter_source(name) is not ParameterSource.DEFAULT
+        if is_given and not matches.get(name, True):
+            negated = option.secondary_opts if context.params[name] is False else ()
+            names.append((negated or option.opts)[0])
+    if not names:
+        return None
+    return f"these options differ from what exists, and were not applied: {', '.join(names)}"
 
 
 def describe_creation(noun: str, name: str, public_id: str, *, is_new: bool) -> str:

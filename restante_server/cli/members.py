@@ -91,7 +91,12 @@ def member_invite(tenant: str | None, email: str, role: str, *, if_missing: bool
         )
         return account, create_link(session, account, LinkPurpose.INVITE, audit=audit)
 
-    found, _ = get_or_create(find, invite, if_missing=if_missing)
+    found, _ = get_or_create(
+        find,
+        invite,
+        if_missing=if_missing,
+        compare=lambda _, existing: {"role": role == existing.role},
+    )
     if isinstance(found, Member):
         text = describe_creation("member", found.email, found.public_id, is_new=False)
         print_creation({"member_id": found.public_id, "role": found.role}, text, is_new=False)

@@ -176,8 +176,15 @@ def create(
             **settings,
         )
 
+    def compare(session: Session, existing: Source) -> dict[str, bool]:
+        matches = manage.compare_settings(session, existing, base.select_given(options))
+        if secret is not None and (keys := list_command_secret_keys(session)):
+            store = source_secrets.SourceSecrets(keys)
+            matches["secret_file"] = store.is_current(session, existing.id, secret)
+        return matches | {"scheme": provider is existing.scheme}
+
     with _explain_refused_recipients():
-        found, is_new = get_or_create(find, add, if_missing=if_missing)
+        found, is_new = get_or_create(find, add, if_missing=if_missing, compare=compare)
     headline = describe_creation("source", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, created=is_new)
     if is_new and found.types:

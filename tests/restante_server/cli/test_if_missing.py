@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -65,3 +67,75 @@ def test_existing_agent_is_unchanged_and_a_removed_one_is_an_error(cli: ServerCl
     assert cli.list_audited() == []
     cli.json("agent remove --tenant acme alice")
     assert "removed agent" in cli.error(create, "--if-missing")
+
+
+AGENT = "agent create --name bob"
+SOURCE = "source create --name hub --scheme github --project main --to alice"
+CLIENT = "client create --name editor --redirect-uri https://a.example/"
+GRANTS = "--grant agent:main:read --grant agent:main:claim"
+DIFFERENCES = [
+    ("tenant create globex", "tenant create globex --unsigned-ok", "--unsigned-ok"),
+    ("tenant create globex --unsigned-ok", "tenant create globex", ""),
+    (f"{AGENT} {GRANTS} --capability a --description A --a2a", AGENT, ""),
+    (f"{AGENT} {GRANTS}", f"{AGENT} --grant agent:main:claim {GRANTS}", ""),
+    (
+        f"{AGENT} {GRANTS} --capability a",
+        f"{AGENT} --a2a --description A --capability b --grant agent:main:read",
+        "--grant, --capability, --description, --a2a",
+    ),
+    (f"{AGENT} {GRANTS}", f"{AGENT} --grant nonsense", "--grant"),
+    (
+        "service create --name ci --scope agent:main:publish",
+        "service create --name ci --scope tenant:events:publish",
+        "--scope",
+    ),
+    (CLIENT, f"{CLIENT} --redirect-uri https://b.example/", "--redirect-uri"),
+    (
+        "member invite --email ada@example.com --role operator",
+        "member invite --email Ada@example.com --role reviewer",
+        "--role",
+    ),
+    (f"{SOURCE} --type push --allow-loops --newest-only", f"{SOURCE} --ignore-own-messages", ""),
+    (f"{SOURCE} --newest-only --supersede-type a", f"{SOURCE} --newest-only", ""),
+    (
+        f"{SOURCE} --newest-only --supersede-type a",
+        f"{SOURCE} --supersede-type b",
+        "--supersede-type",
+    ),
+    (
+        f"{SOURCE} --allow-loops",
+        f"{SOURCE} --type push --stop-loops --newest-only --ordering-key-pointer nonsense",
+        "--type, --ordering-key-pointer, --stop-loops, --newest-only",
+    ),
+    (
+        SOURCE,
+        "source create --name hub --scheme slack --project other --to nobody",
+        "--scheme, --project, --recipient",
+    ),
+]
+
+
+@pytest.mark.parametrize(("first", "second", "expected"), DIFFERENCES)
+def test_given_options_that_differ_are_named(
+    cli: ServerCli, first: str, second: str, expected: str
+) -> None:
+    cli.world.agent("acme", "alice", verbs("main"))
+    tenant = () if first.startswith(("tenant", "client")) else ("--tenant", "acme")
+    cli.json(first, *tenant)
+    audited = cli.list_audited()
+    for output in ((), ("--json",)):
+        same, other = (cli.run(w, *tenant, "--if-missing", *output) for w in (first, second))
+        assert (same.exit_code, other.exit_code, same.stderr) == (0, 0, "")
+        assert other.stdout == same.stdout
+        assert "".join(re.findall(r"not applied: (.+)\.\n", other.stderr)) == expected
+    assert cli.list_audited() == audited
+
+
+def test_different_secret_is_named_and_not_printed(cli: ServerCli, tmp_path: Path) -> None:
+    alice, file = cli.world.agent("acme", "alice", verbs("main")), tmp_path / "secret"
+    create = (SOURCE.replace("alice", alice.id), "--tenant", "acme", "--if-missing")
+    for secret, differs in (("hunter-1", False), ("hunter-1", False), ("hunter-2", True)):
+        file.write_text(secret)
+        result = cli.run(*create, "--secret-file", str(file))
+        assert (result.exit_code, "hunter" in result.output) == (0, False)
+        assert result.stderr.endswith(": --secret-file.\n") if differs else not result.stderr

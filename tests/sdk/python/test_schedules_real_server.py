@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import anyio
@@ -112,3 +113,28 @@ def test_schedule_commands(real_server: SdkServer, tmp_path: Path) -> None:
     assert "Only its creator" in run("show", schedule_id, code=3)
     assert "Only its creator can see" in run("show", "leap", code=3)
     assert run("list").startswith("No schedules.\nA client sees only")
+
+
+def test_if_missing_names_the_given_options_that_differ(
+    real_server: SdkServer, tmp_path: Path
+) -> None:
+    account, other = real_server.agent(name="night-owl"), real_server.agent(name="lark")
+
+    def list_differences(*arguments: str) -> str:
+        create = ["schedule", "create", "--name", "leap", "--if-missing", "--json", *arguments]
+        done = CliRunner().invoke(main, create, env=account.environment(tmp_path))
+        assert done.exit_code == 0, done.output
+        assert "schedule_id" in json.loads(done.stdout)
+        return "".join(re.findall(r"not applied: (.+)\.\n", done.stderr))
+
+    required = ("Tick", "--to", "night-owl", "--cron", CRON)
+    optional = ("--timezone", "Europe/Oslo", "--no-coalesce", "--priority", "0", "--title", "A")
+    optional += ("--reply-to", "night-owl", "--report", "expired", "--expires-in", "60")
+    for arguments in ((*required, *optional), (*required, *optional), required):
+        assert list_differences(*arguments) == ""
+    assert list_differences("Tick", "--to", account.client_id, "--cron", f" {CRON}") == ""
+    changed = ("Tock", "--to", other.client_id, "--cron", "0 9 * * *", "--timezone", "UTC")
+    assert list_differences(*changed, "--coalesce", "--priority", "1", "--reply-to", "lark") == (
+        "--cron, --timezone, --coalesce, PAYLOAD, --to, --reply-to, --priority"
+    )
+    assert list_differences(*required, *optional) == ""

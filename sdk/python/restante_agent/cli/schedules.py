@@ -19,6 +19,7 @@ from restante_agent.cli.options import (
     warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import to_json_text
+from restante_agent.cli.schedule_differences import list_differences
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ScheduleExists
 from restante_agent.types import Publication, Schedule
@@ -68,7 +69,8 @@ def schedule() -> None:
 @click.option(
     "--if-missing",
     is_flag=True,
-    help="If you already have a schedule with this name, leave it unchanged and create nothing.",
+    help="If you already have a schedule with this name, leave it unchanged and name the options "
+    "that differ.",
 )
 def create_schedule(
     connection: Connection, name: str, cron: str, *, if_missing: bool, **fields: Any
@@ -91,6 +93,13 @@ def create_schedule(
             {key: existing.raw[key] for key in ("schedule_id", "next_at")} | {"created": False},
             f"Schedule {name} already exists and was not changed: {existing.schedule_id}",
         )
+        given = fields | options | {"cron": cron}
+        del given["idempotency_key"]
+        if differing := ", ".join(list_differences(client, existing, given)):
+            print_text(
+                f"Warning: these options differ from what exists, and were not applied: {differing}.",
+                stderr=True,
+            )
         return
     connection.print_result(
         {**created.raw, "created": True} if if_missing else created.raw,
