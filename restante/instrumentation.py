@@ -39,6 +39,10 @@ class EngineMetric(StrEnum):
     SOURCE_DELIVERY = "source_delivery"  # outcome
     SCHEDULE_TRIED = "schedule_tried"  # outcome: published | delayed | paused
     SCHEDULE_LAG_SECONDS = "schedule_lag_seconds"  # from an occurrence's time to its publication
+    # The change that a run report makes to its event's total of this name. It can be negative.
+    COST_USD = "cost_usd"
+    INPUT_TOKENS = "input_tokens"
+    OUTPUT_TOKENS = "output_tokens"
 
 
 class MetricSource(NamedTuple):
@@ -55,14 +59,14 @@ class Measurement(NamedTuple):
     Attributes:
         metric: The metric.
         labels: The label values, in the order that `EngineMetric` lists them.
-        occurrences: The number of occurrences.
+        occurrences: The number of occurrences, or the amount of dollars or tokens.
         durations: The measured durations, in the metric's unit.
         source: Where and when it happened, for the metrics that the history records.
     """
 
     metric: EngineMetric
     labels: tuple[str, ...] = ()
-    occurrences: int = 1
+    occurrences: float = 1
     durations: Sequence[float] = ()
     source: MetricSource | None = None
 
@@ -84,7 +88,7 @@ def record_metric(
     session: Session,
     metric: EngineMetric,
     *labels: str,
-    count: int = 1,
+    count: float = 1,
     durations: Sequence[float] = (),
     recipient_id: bytes | None = None,
     source: MetricSource | None = None,

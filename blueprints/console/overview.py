@@ -1,4 +1,4 @@
-"""The overview page: alerts, current totals and history charts."""
+"""The overview page: alerts, current totals, reported cost and history charts."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from restante.reporting.inboxes.waiting_work import rank_waiting_work
 from restante.reporting.stats.depths import EMPTY, measure_tenant, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
+from restante.reporting.stats.usage import load_usage
 from restante.sources.counts import dismiss_refusals
 from restante.storage.clock import database_now
 from restante_server.demo.sample_accounts import is_demo_member
@@ -37,7 +38,7 @@ from restante_server.extensions import app_state
 blueprint = Blueprint("overview", __name__)
 
 MAX_WAITING, MAX_WAITING_IN_FULL = 8, 100
-"""The inboxes under "Waiting work", normally and when all are shown."""
+"""The agents under "Waiting work" and "Cost and tokens", normally and when all are shown."""
 MAX_NAMES, MAX_NAMES_IN_FULL = 5, 50
 """The agents that a row names, normally and when all alerts are shown."""
 MAX_ALERTS = 8
@@ -86,6 +87,14 @@ def index(session: Session) -> ResponseReturnValue:
             "causes": MAX_GROUPS,
         },
         figures=_load_figures(tenant, history),
+        usage=load_usage(
+            session,
+            admin,
+            history.points,
+            span_seconds=history.time_range.span_seconds,
+            project_id=history.scope.project_id,
+            limit=limit,
+        ),
         inbox_count=len(depths),
         day=timedelta(days=1),
         history=history,

@@ -345,12 +345,6 @@ class EventRun(Model):
     """The claim of the latest report. Unlike the generation, it stays when a lease is resumed."""
     earlier: Mapped[str | None] = mapped_column(Text)
     """The part of the report's totals that earlier claims used, as JSON."""
-    recipient_id: Mapped[bytes | None] = mapped_column(Id)
-
-    __table_args__ = (
-        # Adds up the cost of an agent's newest events.
-        Index(None, "recipient_id", "event_id"),
-    )
 
 
 class EventCopy(Model):

@@ -16,6 +16,8 @@ from restante.models.types import Id, Number, ascii_text
 
 ALL_PROJECTS_ID = bytes(16)
 """The `project_id` of the rows that hold a tenant's totals."""
+USAGE_COLUMNS = ("cost_usd", "input_tokens", "output_tokens")
+"""The counters that come from the fields of these names in run reports."""
 COUNTER_COLUMNS = (
     "arrived",
     "completed",
@@ -24,6 +26,7 @@ COUNTER_COLUMNS = (
     "newly_quarantined",
     "webhook_errors",
     "expired",
+    *USAGE_COLUMNS,
 )
 """The columns that every process adds to. `stats.counters.ActivityCounts` describes them."""
 LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))
@@ -31,6 +34,8 @@ LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))
 
 
 Count = Annotated[int, mapped_column(Number, server_default="0")]
+Amount = Annotated[float, mapped_column(Float(53), server_default="0")]
+"""A sum of numbers that agents choose. An integer could overflow, and fail every tenant's write."""
 
 
 class HistoryColumns:
@@ -52,6 +57,9 @@ class HistoryColumns:
     newly_quarantined: Mapped[Count]
     webhook_errors: Mapped[Count]
     expired: Mapped[Count] = mapped_column(sort_order=2)
+    cost_usd: Mapped[Amount] = mapped_column(sort_order=3)
+    input_tokens: Mapped[Amount] = mapped_column(sort_order=3)
+    output_tokens: Mapped[Amount] = mapped_column(sort_order=3)
 
 
 class Sample(Model):

@@ -27,7 +27,6 @@ from blueprints.console.inboxes.agent import render_agent_page
 from restante.accounts.agents import pause_agent, pause_agents
 from restante.accounts.clients import get_client
 from restante.audit.entries import Action
-from restante.inbox.events.runs import list_costs
 from restante.inbox.state.deliver_now import load_failed_claims
 from restante.lifecycle import Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
@@ -110,7 +109,6 @@ def show(session: Session, agent_id: str) -> Response:
         "inbox",
         history=load_charts(session, inbox, filtered=False),
         finished=inbox_events.count_finished(session, inbox.agent),
-        costs=list_costs(session, inbox.agent.id),
         diagnosis=diagnosis,
         notes=load_notes(session, admin, inbox),
         waits=[load_details(session, admin.tenant_id, wait) for wait in diagnosis.waits],

@@ -18,6 +18,7 @@ from restante.context import PROGRESS_BYTES
 from restante.egress.client import ParsedResponse
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.json_text import MAX_DEPTH, find_end, iter_members
+from restante.inbox.events.runs import RunReport
 from restante.inbox.leasing.schemas import (
     DEFAULT_REJECTION,
     AttemptError,
@@ -124,7 +125,7 @@ class OutcomeReader:
             case _OutageBody():
                 return Release(*claim, outage=self.hide(body.outage.reason), run=run)
         if len(result or b"") > self.max_result_bytes:
-            return self._reject_large_result()
+            return self._reject_large_result(run)
         return Ack(*claim, result, run=run)
 
     def _build_failure(self, error: AttemptError) -> Failure:
@@ -132,12 +133,12 @@ class OutcomeReader:
         hidden = {name: self.hide(text) for name, text in texts.items()}
         return error.model_copy(update=hidden).to_failure()
 
-    def _reject_large_result(self) -> Reject:
+    def _reject_large_result(self, run: RunReport | None = None) -> Reject:
         reason = (
             f"result_too_large: The result has more than {self.max_result_bytes} bytes. Return a "
             "smaller result, or store it elsewhere and return its URL."
         )
-        return Reject(self.event_id, self.generation, reason)
+        return Reject(self.event_id, self.generation, reason, run)
 
     def _fail(self, problem: str) -> HandlerOutcome:
         failure = describe_invalid_outcome(self.hide(problem))

@@ -138,7 +138,9 @@ def _check_delay(session: Session, reported: Settlement) -> Settlement:
     delay = reported.delay_seconds if isinstance(reported, Release) else None
     if error := delay_error(session, delay, "/delay_seconds"):
         failure = describe_invalid_outcome(f"delay_seconds {error.members['errors'][0]['detail']}")
-        return Release(reported.event_id, reported.claim_generation, error=failure)
+        return Release(
+            reported.event_id, reported.claim_generation, error=failure, run=reported.run
+        )
     return reported
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
@@ -10,13 +11,15 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events.rows import select_by_event_id
+from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.models.inbox import EventRun, InboxEvent
+from restante.models.stats import USAGE_COLUMNS
 from restante.storage.statements import BulkInsert
 
 RunReport = Mapping[str, Any]
 """The `run` object of a settlement. The HTTP API defines its fields."""
 
-_TOTALS = ("turns", "input_tokens", "output_tokens", "cost_usd")
+_TOTALS = ("turns", *USAGE_COLUMNS)
 
 
 class ClaimReport(NamedTuple):
@@ -27,20 +30,28 @@ class ClaimReport(NamedTuple):
     report: RunReport
 
 
-def save_runs(session: Session, runs: Sequence[ClaimReport], *, running: Collection[bytes]) -> None:
+def save_runs(
+    session: Session, runs: Sequence[ClaimReport], now: datetime, *, running: Collection[bytes]
+) -> None:
     """Update the reports of locked events that are still claimed.
 
     Each run reports its own running totals, which are added to those of earlier runs. A field
     that a report leaves out keeps its value, except for `step` and `skipped`.
 
     The requests of a run can overtake each other, so the totals of the `running` events never fall.
+    The history and the metrics get the change of each total, so a repeated report adds nothing.
     """
     key, reporter = (
         EventRun.event_id,
         EventRun.claim_ref.label("reporter"),
     )
     query = (
-        select_by_event_id(InboxEvent.event_id, InboxEvent.recipient_id, InboxEvent.claim_ref)
+        select_by_event_id(
+            InboxEvent.event_id,
+            InboxEvent.recipient_id,
+            InboxEvent.project_id,
+            InboxEvent.claim_ref,
+        )
         .add_columns(
             EventRun.report,
             EventRun.earlier,
@@ -62,9 +73,13 @@ def save_runs(session: Session, runs: Sequence[ClaimReport], *, running: Collect
         totals = {name: earlier[name] + report[name] for name in _TOTALS if name in report}
         if event_id in running:
             totals = {name: max(total, old.get(name, 0)) for name, total in totals.items()}
+        source = MetricSource(row.recipient_id, row.project_id, now)
+        for name in USAGE_COLUMNS:
+            if name in totals and (change := totals[name] - old.get(name, 0)):
+                record_metric(session, EngineMetric(name), count=change, source=source)
         merged = orjson.dumps({**kept, **report, **totals}).decode()
         earlier_text = orjson.dumps(earlier).decode()
-        saved.append((event_id, row.recipient_id, row.claim_ref, generation, merged, earlier_text))
+        saved.append((event_id, row.claim_ref, generation, merged, earlier_text))
     _SAVE.defer(session, saved)
 
 
@@ -76,17 +91,9 @@ def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[ClaimReport]
     ]
 
 
-def list_costs(session: Session, agent_id: bytes, limit: int = 500) -> list[float]:
-    """Return the costs, in US dollars, that the reports of an agent's newest events state."""
-    query = select(EventRun.report).filter_by(recipient_id=agent_id)
-    reports = session.scalars(query.order_by(EventRun.event_id.desc()).limit(limit))
-    return [report["cost_usd"] for report in map(orjson.loads, reports) if "cost_usd" in report]
-
-
 _SAVE = BulkInsert(
     EventRun,
     "event_id",
-    "recipient_id",
     "claim_ref",
     "claim_generation",
     "report",

@@ -1,4 +1,4 @@
-"""Count completions and failures in memory, and add counts to the history.
+"""Count completions, failures and usage in memory, and add counts to the history.
 
 Operations report measurements after their commit, so counting adds no statement to them. Each
 process adds its own counts to the shared rows. A process that crashes loses its unwritten counts.
@@ -40,6 +40,9 @@ _COUNTER_BY_METRIC = {
     EngineMetric.QUARANTINED: "newly_quarantined",
     EngineMetric.EXPIRED: "expired",
     EngineMetric.CALLBACK_TRIED: "webhook_errors",  # It has a source only if it failed.
+    EngineMetric.COST_USD: "cost_usd",
+    EngineMetric.INPUT_TOKENS: "input_tokens",
+    EngineMetric.OUTPUT_TOKENS: "output_tokens",
     EngineMetric.ASKED: None,  # These two only change the progress.
     EngineMetric.MISSED_SECONDS: None,
 }
@@ -57,6 +60,9 @@ class ActivityCounts:
         newly_quarantined: Events that entered quarantine.
         webhook_errors: Failed deliveries of events. Most of them use up no attempt.
         expired: Events that reached their deadline or the end of their retention.
+        cost_usd: The US dollars that run reports added. A correction can make this negative.
+        input_tokens: The same for the tokens that models read.
+        output_tokens: The same for the tokens that they wrote.
         latencies: The completed events by the time since their creation. Only tenants store them.
         progress: When events were last handled or missed. It is stored apart from the history.
     """
@@ -68,6 +74,9 @@ class ActivityCounts:
     newly_quarantined: int = 0
     webhook_errors: int = 0
     expired: int = 0
+    cost_usd: float = 0
+    input_tokens: float = 0
+    output_tokens: float = 0
     latencies: list[int] = field(default_factory=lambda: [0] * len(LATENCY_COLUMNS))
     progress: Progress = field(default=NO_PROGRESS, compare=False)
 

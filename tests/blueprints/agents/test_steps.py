@@ -10,7 +10,7 @@ from sqlalchemy import select
 
 from restante.context import MAX_STEP_BYTES, MAX_STEPS
 from restante.ids import Prefix, parse_id
-from restante.inbox.events.runs import list_costs
+from restante.inbox.events.runs import load_runs
 from restante.models.inbox import ArchivedEvent, EventStep
 from tests.blueprints.support.a2a import A2AClient, turn_on_a2a
 from tests.blueprints.support.asks import ask, redrive, start
@@ -200,9 +200,9 @@ def test_run_report_of_an_overtaken_step_does_not_lower_the_cost(
 ) -> None:
     for name, cost in (("second", 2.0), ("first", 1.0)):
         save(alice, event, name, 1, run={"cost_usd": cost})
-    assert world.state.database.run(lambda s: list_costs(s, parse_id(Prefix.AGENT, alice.id))) == [
-        2.0
-    ]
+    event_id = parse_id(Prefix.EVENT, event["event_id"])
+    (run,) = world.state.database.run(lambda s: load_runs(s, [event_id]))
+    assert run.report["cost_usd"] == 2.0
 
 
 def test_amended_event_starts_without_steps(

@@ -65,6 +65,7 @@ CHECKSUMS = {
     "0031": {"sqlite": "dd98a90f7dc01f72", "mysql": "a3c8348fec61aa2d"},
     "0032": {"sqlite": "c71760257a3df3da", "mysql": "1fa709691f5343c1"},
     "0033": {"sqlite": "917b99cab404e32e", "mysql": "7448f71e97229e14"},
+    "0034": {"sqlite": "d546ebd6047290f9", "mysql": "c74c6c9f8eed21dd"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -8,6 +8,7 @@ import pytest
 from sqlalchemy import select
 
 from restante.models.inbox import EventContent, EventFailure, EventRun, InboxOutage
+from restante.reporting.stats.counters import CounterBuffer
 from tests.blueprints.support.callbacks import http
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases.per_worker import TestDatabase
@@ -82,6 +83,27 @@ def test_result_that_is_too_large_rejects_the_event(database: TestDatabase, size
     event = Exchange(database, 200, "ack", b'{"result": "%b"}' % (b"a" * size)).event
     assert event["status"] == "quarantined"
     assert event["last_error"]["message"].startswith("result_too_large")
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome", "fields"),
+    [
+        (200, "ack", b'"result": 1'),
+        (200, "ack", b'"result": "%b"' % (b"a" * 270_000)),
+        (409, "release", b'"delay_seconds": 5'),
+        (409, "release", b'"delay_seconds": 1e300'),
+        (422, "reject", b'"reason": "Spam."'),
+        (503, "outage", b'"outage": {}'),
+    ],
+    ids=["ack", "large result", "release", "invalid delay", "reject", "outage"],
+)
+def test_reported_cost_is_counted(
+    database: TestDatabase, status: int, outcome: str, fields: bytes
+) -> None:
+    counters = CounterBuffer()
+    database.context.on_metrics = counters.observe
+    Exchange(database, status, outcome, b'{%b, "run": {"cost_usd": 0.5}}' % fields)
+    assert sum(counts.cost_usd for counts in counters.drain().values()) == 0.5
 
 
 INVALID = {

@@ -94,7 +94,6 @@ def test_attempts_add_up_but_renewals_and_resumptions_do_not(world: World, bob: 
     send(bob, bob.claim()[0], "ack", run={"step": "Posting"})
     text = read_region(world, event, "run").text
     assert ("Cost $1.25 Turns 3 Session ID s-1" in text, "Posting" in text) == (True, False)
-    assert "$1.25" in signed_in(world, email="b@example.com").get(f"/inboxes/{bob.id}").text
 
 
 def test_redaction_hides_the_current_step(world: World, bob: Caller, event: dict[str, Any]) -> None:

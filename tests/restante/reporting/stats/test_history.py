@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import delete, func, select
 
 from restante.inbox.leasing.cursor_commit import commit_through
-from restante.inbox.leasing.settle import Ack
+from restante.inbox.leasing.settle import Ack, Renew
 from restante.models.notifications import Notification
 from restante.models.stats import COUNTER_COLUMNS, InboxHistory, TenantHistory
 from restante.reporting.stats import arrivals
@@ -76,6 +76,19 @@ def count_rows(inbox: AgentInbox, span_seconds: int) -> tuple[int, ...]:
         for table in (InboxHistory.__table__, TenantHistory.__table__)
     ]
     return inbox.run(lambda s: tuple(s.execute(q).scalar_one() for q in queries))
+
+
+def test_usage_of_several_processes_adds_up(inbox: AgentInbox, database: TestDatabase) -> None:
+    inbox.publish()
+    event, flush_first = inbox.take_one(), start_worker(database)
+    inbox.settle(Renew(event.id, event.generation, run={"cost_usd": 1.5}))
+    flush_second = start_worker(database)
+    inbox.settle(Ack(event.id, event.generation, run={"cost_usd": 2, "input_tokens": 7}))
+    for flush in (flush_second, flush_first, flush_first):
+        flush()
+    for agent_id in (None, inbox.agent.id):
+        total = sum_counts(load_points(inbox, agent_id))
+        assert (total.cost_usd, total.input_tokens) == (2, 7)
 
 
 def test_counts_and_depths_match_the_events(inbox: AgentInbox, database: TestDatabase) -> None:
