@@ -85,7 +85,7 @@ class Costs:
     empty_web_us: float = 5_600.0
     inbox_rate: float = 310.0
     batched_inbox_rate: float = 2_600.0
-    # The sizes exclude the payload, which is deleted when the event completes.
+    # The sizes exclude the payload, which a project without kept payloads deletes on completion.
     live_bytes: float = 1_900.0
     archived_bytes: float = 940.0
     logged_bytes: float = 2_900.0

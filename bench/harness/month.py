@@ -15,6 +15,7 @@ from unittest.mock import patch
 from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
+from bench.harness.servers import create_bench_project
 from restante.accounts.admin import AdminCaller
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action
@@ -138,7 +139,8 @@ class _Writer:
 
     def __init__(self, world: World, payload_bytes: int) -> None:
         self._database, self._payload_bytes = world.state.database, payload_bytes
-        self.tenant_id = world.tenant(TENANT, PROJECT)
+        self.tenant_id = world.tenant(TENANT)
+        self._database.run(partial(create_bench_project, tenant_id=self.tenant_id, slug=PROJECT))
         self.sender = world.service(TENANT, "shop", ["tenant:events:publish"])
         names = ["busy", "offline", *(f"agent-{number}" for number in range(2, AGENTS))]
         agents = [world.agent(TENANT, name, verbs(PROJECT)) for name in names]

@@ -142,9 +142,9 @@ class RestanteServer:
         return agents
 
 
-def create_bench_project(session: Session, tenant_id: bytes) -> None:
+def create_bench_project(session: Session, tenant_id: bytes, slug: str = PROJECT) -> None:
     """Create a project that deletes a payload on completion, as the compared queues do."""
-    create_project(session, tenant_id, PROJECT).keep_payload_seconds = 0
+    create_project(session, tenant_id, slug).keep_payload_seconds = 0
     session.flush()
 
 
