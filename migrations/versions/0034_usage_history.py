@@ -8,16 +8,23 @@ from alembic import op
 revision = "0034"
 down_revision = "0033"
 
+HISTORIES = ("restante_inbox_history", "restante_tenant_history")
+COLUMNS = ("cost_usd", "input_tokens", "output_tokens")
 RUNS = "restante_event_run"
+INDEX = f"ix_{RUNS}_recipient_id_event_id"
 
 
 def upgrade() -> None:
-    for table in ("restante_inbox_history", "restante_tenant_history"):
-        for name in ("cost_usd", "input_tokens", "output_tokens"):
+    for table in HISTORIES:
+        for name in COLUMNS:
             op.add_column(table, sa.Column(name, sa.Float(53), nullable=False, server_default="0"))
-    op.drop_index(f"ix_{RUNS}_recipient_id_event_id", RUNS)
+    op.drop_index(INDEX, RUNS)
     op.drop_column(RUNS, "recipient_id")
 
 
 def downgrade() -> None:
-    raise NotImplementedError("Restore a backup to return to the earlier schema.")
+    op.add_column(RUNS, sa.Column("recipient_id", sa.BINARY(16)))
+    op.create_index(INDEX, RUNS, ["recipient_id", "event_id"])
+    for table in HISTORIES:
+        for name in COLUMNS:
+            op.drop_column(table, name)

@@ -40,7 +40,10 @@ BUDGETS = {
     ("mysql", "jobs for 1"): (0, 7, 36),
     ("mysql", "jobs for 1000"): (0, 6, 32),
 }
-"""The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
+"""The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB.
+
+The project keeps no payloads. Another test counts the statement that keeps them.
+"""
 HOW_TO_UPDATE = (
     "If the additional work is intended, copy the printed rows to BUDGETS in this file. To print "
     "them for all databases, run: pytest -n0 -s -k budget tests/blueprints/test_statement_counts.py"
@@ -80,10 +83,19 @@ def check_budgets(database: TestDatabase, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("batch", [1, 20])
+@pytest.mark.parametrize("keeps_payloads", [False, True])
 @pytest.mark.usefixtures("database")
 def test_statement_count_does_not_grow_with_batch_size(
-    world: World, alice: Caller, bob: Caller, record_statements: Callable[[], Any], batch: int
+    world: World,
+    alice: Caller,
+    bob: Caller,
+    record_statements: Callable[[], Any],
+    batch: int,
+    *,
+    keeps_payloads: bool,
 ) -> None:
+    if not keeps_payloads:
+        world.keep_no_payloads()
     message = {"project": "main", "payload": {"type": "t"}}
     bob.publish(alice)
     alice.claim()
@@ -103,7 +115,9 @@ def test_statement_count_does_not_grow_with_batch_size(
     assert len(publishing) <= 9, publishing
     assert len(reading) <= 5, reading
     assert len(claiming) <= 7, claiming
-    assert len(acking) <= 5, acking
+    copies = [text for text in acking if "restante_kept_payload" in text]
+    assert len(copies) == keeps_payloads
+    assert len(acking) - len(copies) <= 5, acking
     assert len(claiming_nothing) <= 2, claiming_nothing
 
 

@@ -169,6 +169,7 @@ def make_tenant(database: Database, *slugs: str, on_quarantine: str = "skip") ->
                     "tenant_id": tenant_id,
                     "slug": p.slug,
                     "on_quarantine": on_quarantine,
+                    "keep_payload_seconds": p.keep_payload_seconds,
                     "created_at": now,
                 }
                 for p in projects.values()

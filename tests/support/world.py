@@ -10,11 +10,15 @@ from typing import Any, Self
 
 from flask import Flask
 from flask.testing import FlaskClient
+from sqlalchemy import update
+from sqlalchemy.orm import Session
 from werkzeug.test import Client, TestResponse
 
 from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.projects import mark_projects_changed
 from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.ids import Prefix, encode_id
+from restante.models.accounts import Project
 from restante_server import extensions
 from restante_server.config import Settings
 from tests.support.databases.per_worker import release_engine
@@ -138,6 +142,16 @@ class World:
             self.state.database, *projects, name=name, require_signatures=require_signatures
         ).id
         return self.tenants[name]
+
+    def keep_no_payloads(self, tenant: str = "acme") -> None:
+        """Make the tenant's projects delete a payload when its event is completed."""
+
+        def work(session: Session) -> None:
+            projects = update(Project).filter_by(tenant_id=self.tenants[tenant])
+            session.execute(projects.values(keep_payload_seconds=0))
+            mark_projects_changed(session, self.tenants[tenant])
+
+        self.state.database.run(work)
 
     def agent(
         self, tenant: str, name: str, grants: list[str], *, scopes: list[str] | None = None

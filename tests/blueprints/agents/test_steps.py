@@ -254,6 +254,7 @@ def test_sender_cannot_read_a_step(
 def test_results_are_deleted_with_the_payload_and_names_stay(
     world: World, alice: Caller, bob: Caller, event: dict[str, Any]
 ) -> None:
+    world.keep_no_payloads()
     database = world.state.database
     save(alice, event, "n4me", SECRET)
     settle(alice, event, "ack")

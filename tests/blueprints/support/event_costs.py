@@ -96,6 +96,7 @@ class _CostMeter:
         # The passes of "stats" differ from each other, whatever the traffic.
         self._jobs = JobGroup([job for job in jobs if job.name != "stats"])
         world.tenant("acme", "main")
+        world.keep_no_payloads()
         self._workload = AgentWorkload(world)
 
     def measure_requests(self, size: int) -> dict[str, Work]:

@@ -60,6 +60,7 @@ def test_messages_show_parties_outcomes_and_timing(world: World) -> None:
 
 
 def test_dropped_payloads_link_to_the_setting(world: World, alice: Caller, bob: Caller) -> None:
+    world.keep_no_payloads()
     bob.publish(alice, correlation_id="c")
     settle_next(alice, "ack", result={"answer": 42})
     browser = signed_in(world)

@@ -90,6 +90,7 @@ def test_payload_can_be_downloaded(world: World, alice: Caller, bob: Caller) -> 
 
 
 def test_a_completed_event_has_no_payload(world: World, alice: Caller, bob: Caller) -> None:
+    world.keep_no_payloads()
     bob.publish(alice)
     (event,) = alice.claim()
     alice.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": event["claim_generation"]})
@@ -289,6 +290,7 @@ def test_event_that_expired_through_retention_is_republished_once(
 def test_any_result_is_shown_and_a_long_one_is_marked_as_cut(
     world: World, alice: Caller, result: object, shown: str
 ) -> None:
+    world.keep_no_payloads()
     event_id = alice.publish(alice)[0]["event_id"]
     alice.claim()
     alice.post(f"A/inbox/{event_id}/ack", {"claim_generation": 1, "result": result})

@@ -53,6 +53,7 @@ def test_redacted_values_never_match(world: World, alice: Caller, bob: Caller) -
 def test_completed_events_match_only_if_their_payload_is_kept(
     world: World, alice: Caller, bob: Caller
 ) -> None:
+    world.keep_no_payloads()
     bob.publish(alice, payload={"a": "needle"})
     settle_next(alice, "ack")
     admin = world.service("acme", "admin", ["tenant:agents:write"])

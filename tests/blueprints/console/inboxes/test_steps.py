@@ -36,6 +36,7 @@ def read_timeline(browser: Browser, event: dict[str, Any]) -> list[str]:
 def test_timeline_has_each_step_also_after_completion_and_in_the_archive(
     world: World, alice: Caller, event: dict[str, Any]
 ) -> None:
+    world.keep_no_payloads()
     settle(alice, event, "release", error={"code": "boom", "message": "It broke."})
     (again,) = alice.claim(consumer="desktop-1")
     for name in ("review", "send"):
