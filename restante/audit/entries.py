@@ -98,6 +98,7 @@ class Action(StrEnum):
     EVENT_AMEND = "event.amend"
     EVENT_REPUBLISH = "event.republish"
     EVENT_ERASE = "event.erase"
+    EVENT_EXPORT = "event.export"
     QUESTION_ANSWER = "question.answer"
     SCHEDULE_CREATE = "schedule.create"
     SCHEDULE_UPDATE = "schedule.update"

@@ -33,12 +33,7 @@ erasure_reason_option = base.reason_option(
 )
 
 
-@click.group(cls=base.Group)
-def event() -> None:
-    """Cancel events in bulk, or erase an event."""
-
-
-@event.command(
+@base.command(
     "erase", examples=['restante event erase --tenant acme evt_… --reason "Request 4711"']
 )
 @base.tenant_option
@@ -94,7 +89,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
     _print_job(job, text)
 
 
-@event.command(
+@base.command(
     "cancel",
     examples=[
         "restante event cancel --tenant acme --sender ci --dry-run",

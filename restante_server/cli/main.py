@@ -24,7 +24,7 @@ COMMANDS = {
     "db": ("db:db", "Upgrade, back up, restore or copy the database."),
     "doctor": ("doctor:doctor", "Check the settings and the database, and run a self-test."),
     "egress": ("egress:egress", "Check the rules for outbound requests, such as webhooks."),
-    "event": ("erasure:event", "Cancel events in bulk, or erase an event."),
+    "event": ("events:event", "List, show, resend, cancel or erase events."),
     "init": ("init:init", "Set up a new server and print a sign-in link."),
     "keys": ("keys:keys", "Manage the keys that sign access tokens and webhooks."),
     "leak-test": ("leak_test:leak_test", "Test that this installation does not lose events."),

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
 import click
 
+from restante.accounts.redaction import MARK, TOKEN
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
-from restante_server.escaping import escape_unprintable
+from restante_server.escaping import escape_unprintable, make_readable
 
 JSON_KEY = "restante.as_json"
 """The key in click's `Context.meta` that holds the value of `--json`."""
+_REDACTED_VALUE = re.compile(f"{MARK}([^{MARK}]*){MARK}")
 
 
 def wants_json() -> bool:
@@ -33,6 +36,21 @@ def format_json(value: object) -> str:
     return escape_unprintable(json.dumps(value, ensure_ascii=False))
 
 
+def format_stored_json(stored: bytes | None) -> str:
+    """Return stored JSON as one line that is safe to print, with redacted values named."""
+    text = "null" if stored is None else stored.decode(errors="replace")
+    text = _REDACTED_VALUE.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)
+    text = TOKEN.sub(lambda token: make_readable(token[0]), text)
+    text = re.sub(r"[\t\n\r]+", " ", text)  # In JSON, these occur only between tokens.
+    return escape_unprintable(text)
+
+
+def format_json_with(fields: Mapping[str, Any], stored: Mapping[str, bytes | None]) -> str:
+    """Return a JSON object that ends with `stored` values. Parsing those would round their numbers."""
+    spliced = "".join(f', "{name}": {format_stored_json(text)}' for name, text in stored.items())
+    return f"{format_json(fields)[:-1]}{spliced}}}"
+
+
 def print_result(data: dict[str, Any], *lines: str) -> None:
     """Print `data` as JSON if the command was given `--json`, and `lines` otherwise."""
     click.echo(format_result(data, "\n".join(lines)))
@@ -45,13 +63,39 @@ def print_notice(text: str) -> None:
 
 def print_page(name: str, page: Page[dict[str, Any]], columns: Sequence[str]) -> None:
     """Print a page as JSON, or as a table with the next page's token on standard error."""
-    cells = [columns, *([format_cell(row[column]) for column in columns] for row in page.items)]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    lines = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in cells]
-    text = "\n".join(lines) if page.items else f"No {name}."
+    text = "\n".join(_format_table(page.items, columns, {})) if page.items else f"No {name}."
     print_result({name: page.items, "next_page_token": page.next_token}, text)
     if page.next_token is not None and not wants_json():
         print_notice(f"For the next page, repeat the command with --page-token {page.next_token}")
+
+
+def print_stream(
+    name: str, pages: Iterable[Sequence[dict[str, Any]]], columns: Sequence[str]
+) -> None:
+    """Print all pages as `print_page` prints one, but hold only one of them in memory."""
+    widths: dict[str, int] = {}
+    has_started = False
+    for rows in filter(None, pages):
+        if wants_json():
+            start = ", " if has_started else f'{{"{name}": ['
+            click.echo(start + ", ".join(map(format_json, rows)), nl=False)
+        else:
+            click.echo("\n".join(_format_table(rows, columns, widths)[int(has_started) :]))
+        has_started = True
+    if not has_started:
+        print_page(name, Page([]), columns)
+    elif wants_json():
+        click.echo('], "next_page_token": null}')
+
+
+def _format_table(
+    rows: Sequence[dict[str, Any]], columns: Sequence[str], widths: dict[str, int]
+) -> list[str]:
+    """Return the header and the rows. This raises the `widths` of the columns as far as needed."""
+    cells = [columns, *([format_cell(row[column]) for column in columns] for row in rows)]
+    for column in zip(*cells, strict=True):
+        widths[column[0]] = max(widths.get(column[0], 0), *map(len, column))
+    return ["  ".join(map(str.ljust, line, widths.values())).rstrip() for line in cells]
 
 
 def format_cell(value: object) -> str:

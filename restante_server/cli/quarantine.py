@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import re
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -16,7 +14,6 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
-from restante.accounts.redaction import MARK, TOKEN
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest, JobPreview
 from restante.errors import NotFound, ValidationFailed
@@ -25,19 +22,18 @@ from restante.inbox.events.error_text import summarize_error
 from restante.inbox.reading.event_filter import QUARANTINE_FILTERS, EventFilter
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction, BulkJob, JobState
-from restante.models.members import Role
 from restante.quarantine.listing import search_quarantined
-from restante.reporting.events.event_detail import VisibleContent, inspect_event, read_content
+from restante.reporting.events.event_detail import VisibleContent, read_content
 from restante.reporting.events.event_labels import load_labels
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from restante.storage.search_steps import Resume, SearchPage
-from restante_server.cli import base, output
+from restante_server.cli import base, event_details, output
 from restante_server.cli.event_filters import filter_options, read_filter
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import get_admin_caller, open_database, run_as_admin
-from restante_server.escaping import escape_unprintable, make_readable
+from restante_server.escaping import escape_unprintable
 
 MAX_LISTED_MESSAGE_LENGTH = 60
 _LISTED_FIELDS = (
@@ -50,7 +46,6 @@ _LISTED_FIELDS = (
     "last_error",
     "failure_signature",
 )
-_REDACTED_VALUE = re.compile(f"{MARK}([^{MARK}]*){MARK}")
 
 
 bulk_options = base.combine_options(
@@ -111,9 +106,7 @@ def _shorten(message: str | None) -> str | None:
 )
 @base.tenant_option
 @click.argument("event_id")
-@click.option(
-    "--unredacted", is_flag=True, help="Also show the payload fields that the tenant redacts."
-)
+@event_details.unredacted_option
 def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     """Show an event's error, history and payload.
 
@@ -122,10 +115,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
 
     def work(session: Session, admin: AdminCaller) -> tuple[dict[str, Any], VisibleContent]:
         raw_id = decode_id(Prefix.EVENT, event_id)
-        try:
-            event = inspect_event(session, admin, raw_id)
-        except NotFound:
-            raise NotFound(f"No event in this tenant has the ID {event_id!r}.") from None
+        event = event_details.get_event(session, admin, event_id)
         if event.status is not Status.QUARANTINED:
             raise NotFound(f"The event {event_id} is {event.status}, so it is not in quarantine.")
         names = display_names(session, admin.tenant_id, [event.recipient_id])
@@ -137,27 +127,17 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
             **output.serialize_fields(event, "failure_signature", "superseded_by", "last_error"),
             "timeline": event.timeline,
         }
-        reader = admin if unredacted else replace(admin, role=Role.OPERATOR)
+        reader = event_details.choose_reader(admin, unredacted=unredacted)
         facts["title"] = load_labels(session, reader, [event_id])[event_id].title
         return facts, read_content(session, reader, raw_id)
 
     facts, content = run_as_admin(tenant, work)
-    payload = _format_payload(content)
-    # The payload is spliced in as text, because parsing it would round its numbers.
+    payload = content.payload and content.payload.read()
     click.echo(
-        f'{output.format_json(facts)[:-1]}, "payload": {payload}}}'
+        output.format_json_with(facts, {"payload": payload})
         if output.wants_json()
-        else _describe_event(facts, payload)
+        else _describe_event(facts, output.format_stored_json(payload))
     )
-
-
-def _format_payload(content: VisibleContent) -> str:
-    """Return the payload as one line of JSON that is safe to print, with redacted values named."""
-    text = "null" if content.payload is None else content.payload.read().decode(errors="replace")
-    text = _REDACTED_VALUE.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)
-    text = TOKEN.sub(lambda token: make_readable(token[0]), text)
-    text = re.sub(r"[\t\n\r]+", " ", text)  # In JSON, these occur only between tokens.
-    return escape_unprintable(text)
 
 
 def _describe_event(facts: dict[str, Any], payload: str) -> str:

@@ -66,7 +66,7 @@ INPUT_FIELDS = frozenset(
 )
 """The fields that take time to fill in. A form that has one of them is worth saving."""
 _SAVABLE_FIELDS = INPUT_FIELDS | {
-    *("form_key", "client", "copy_of", "decision", "choice", "discard", "lease"),
+    *("form_key", "client", "copy_of", "from_step", "decision", "choice", "discard", "lease"),
     *("project", "force", "on_quarantine"),
     *("keep_payload_seconds_unit", "require_signatures", "protocol_mcp", "protocol_a2a"),
     *(SHOWN_FIELD, "edited", "preview"),

@@ -10,7 +10,7 @@ from itertools import groupby, pairwise
 
 from blueprints.console.common.filters import consumer_label
 from restante.audit.entries import Action
-from restante.inbox.events.steps import FinishedStep
+from restante.inbox.events.steps import KEPT_GENERATION, FinishedStep
 from restante.lifecycle import Status
 from restante.models.audit import AuditEntry
 from restante.reporting.events.event_detail import EventDetail
@@ -141,7 +141,7 @@ def _fold_steps(entries: Sequence[TimelineEntry]) -> list[TimelineEntry]:
     return [
         replace(
             first,
-            title=f"Steps {first.step_number} to {others[-1].step_number} finished",
+            title=f"Steps {first.step_number} to {others[-1].step_number} {first.title.split(maxsplit=2)[2]}",
             name=None,
             repeats=(first, *others),
         )
@@ -203,7 +203,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
-    yield from _build_step_entries(event.finished_steps)
+    yield from _build_step_entries(event.finished_steps, event.created_at)
     yield from _build_history_entries(event)
     if event.status is Status.COMPLETED and event.finished_at is not None:
         person = event.answered_by["email"] if event.answered_by else None
@@ -216,7 +216,9 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="expired", title=f"Expired at {limit}", at=at)
 
 
-def _build_step_entries(steps: Sequence[FinishedStep]) -> Iterator[TimelineEntry]:
+def _build_step_entries(
+    steps: Sequence[FinishedStep], created_at: datetime
+) -> Iterator[TimelineEntry]:
     """Yield an entry for each step. The first step of a claim also names that claim and its worker."""
     generation = None
     for number, step in enumerate(steps, start=1):
@@ -227,7 +229,9 @@ def _build_step_entries(steps: Sequence[FinishedStep]) -> Iterator[TimelineEntry
             name=step.name,
             step_number=number,
         )
-        if step.generation != generation:
+        if step.generation == KEPT_GENERATION:
+            entry = replace(entry, title=f"Step {number} kept from the original", at=created_at)
+        elif step.generation != generation:
             generation = step.generation
             entry = replace(entry, generation=generation, actor=consumer_label(step.consumer))
         yield entry

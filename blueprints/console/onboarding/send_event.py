@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
+from urllib.parse import quote, unquote
 
-from flask import Blueprint, redirect, request, url_for
+from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
@@ -15,6 +17,7 @@ from wtforms import ValidationError
 from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import CheckboxField, EditField, EditForm, TextField
+from blueprints.console.common.filters import escape_invisible
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.lookups import load_live_client, load_slugs
 from blueprints.console.quarantine.amend import validate_json
@@ -23,7 +26,8 @@ from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.publishing.members import publish_as_member
+from restante.inbox.publishing.members import COPIED_FIELDS, publish_as_member
+from restante.inbox.publishing.resend import StepChoices, list_step_choices, resend_from_step
 from restante.models.accounts import Client, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
@@ -52,6 +56,13 @@ class DelayField(EditField):
         return float(text) or None
 
 
+class StepField(EditField):
+    """The name of a step. It is percent-encoded, because a browser would change its line breaks."""
+
+    def parse(self, text: str) -> str:
+        return unquote(text)
+
+
 class EventForm(EditForm):
     """A test event. The form checks what the engine cannot describe in terms of its fields."""
 
@@ -64,6 +75,7 @@ class EventForm(EditForm):
     ordering_key = TextField(optional=True)
     delay_seconds = DelayField(optional=True)
     copy_of = TextField(optional=True)
+    from_step = StepField(optional=True)
     keeps_payload = CheckboxField()
     """Set for a copy of a payload that is too large for the form, such as a webhook's."""
 
@@ -124,8 +136,7 @@ def copy(session: Session, event_id: str) -> Response:
     payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     if payload is None:  # The event's page says whether it was erased or is no longer kept.
         return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"), 303)
-    names = ("project", "type", "title", "correlation_id", "ordering_key")
-    values = {name: event.envelope.get(name) for name in names}
+    values = {name: event.envelope.get(name) for name in COPIED_FIELDS}
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, event.recipient_id)
     is_large = len(payload) > app_state().settings.payload_limit_bytes
     values["payload"] = "" if is_large else payload.decode()
@@ -147,21 +158,35 @@ def find_recipient(session: Session, address: str) -> Client | None:
 
 
 def _publish(
-    session: Session, recipient: Client, payload: str, *, keeps_payload: bool, **fields: Any
+    session: Session,
+    recipient: Client,
+    payload: str,
+    *,
+    keeps_payload: bool,
+    from_step: str | None,
+    **fields: Any,
 ) -> bytes:
     admin, original_id = current_user.admin, decode_id(Prefix.EVENT, fields["copy_of"] or "")
     content = read_payload(session, admin, original_id) if keeps_payload else payload.encode()
     if content is None:
         raise errors.ValidationFailed.at("/copy_of", "has lost its payload, so you cannot send it.")
-    return publish_as_member(session, admin, recipient.id, payload=content, **fields).event_id
+    if not fields["copy_of"]:
+        return publish_as_member(session, admin, recipient.id, payload=content, **fields).event_id
+    sent, kept = resend_from_step(
+        session, admin, recipient.id, from_step=from_step, payload=content, **fields
+    )
+    if from_step is not None:
+        flash(f"{kept.summary} {kept.warning or ''}", "info" if kept.warning else "message")
+    return sent.event_id
 
 
 def _describe_problem(problem: Mapping[str, str]) -> tuple[str, str]:
     """Map a pointer such as `/events/0/type` or `/events/0/payload/type` to a field and a sentence."""
     field, *inner = problem["pointer"].removeprefix("/events/0").strip("/").split("/")
     subject = f'The field "{inner[0]}"' if inner else "This value"
-    if field == "copy_of":
-        subject = "The original event"
+    subject = {"copy_of": "The original event", "from_step": "Starting from a step"}.get(
+        field, subject
+    )
     return field, f"{subject} {problem['detail']}"
 
 
@@ -177,9 +202,15 @@ def _render_form(session: Session, form: EventForm) -> Response:
         list_projects = partial(list_granted_projects, session, agent)
         claimable = list_projects(ScopeAction.CLAIM)
         projects = claimable or list_projects(ScopeAction.READ)
+    choices = StepChoices()
+    if form.copy_of.text:
+        with suppress(errors.NotFound):
+            choices = list_step_choices(session, admin, form.copy_of.text)
     return render_form(
         "console/onboarding/send_event.html",
         form=form,
+        steps=[(quote(name), escape_invisible(name)) for name in choices.names],
+        steps_warning=choices.warning,
         agents=agents,
         agent=agent,
         can_claim=bool(claimable),

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, delete, func, select
@@ -26,6 +26,8 @@ from restante.lifecycle import EventRow
 from restante.models.inbox import EventStep, KeptPayload
 from restante.storage.statements import BulkInsert, BulkUpdate, CompiledStatement
 
+KEPT_GENERATION = 0
+"""The `generation` of a row that a resent event has kept from its original."""
 _ROW_BYTES = 200
 """The allowance for a row's name and its other small values."""
 
@@ -68,8 +70,8 @@ class FinishedStep(NamedTuple):
 
 
 def has_rows(event: EventRow) -> bool:
-    """Return whether an event in an inbox has saved a step or asked a question."""
-    return event.steps > 0 or event.question_id is not None
+    """Return whether an event in an inbox has a step or a question, of its own or kept."""
+    return event.steps > 0 or event.step_bytes > 0 or event.question_id is not None
 
 
 def estimate_size(event: EventRow) -> int:
@@ -128,13 +130,23 @@ def save_steps(session: Session, steps: Sequence[tuple[EventRow, Step]], now: da
     _INSERT.defer(session, new_rows)
 
 
+def copy_rows(session: Session, event_id: bytes, kept: Sequence[StepRow]) -> None:
+    """Give a new event the first rows of another. Use `transitions.record_kept_steps`."""
+    own: dict[str, Any] = {"event_id": event_id, "generation": KEPT_GENERATION, "consumer": None}
+    _INSERT.defer(session, [row._replace(**own) for row in kept])
+
+
 def load_rows(session: Session, event_ids: Collection[bytes]) -> dict[bytes, list[StepRow]]:
     """Return each event's steps and questions, oldest first. Without ids, this sends no statement."""
     found = _LOAD.rows(session, {"events": sorted(event_ids)}) if event_ids else ()
     by_event: dict[bytes, list[StepRow]] = defaultdict(list)
-    for row in sorted(found, key=lambda row: (row.number, bool(row.question_id), row.generation)):
+    for row in sorted(found, key=_get_position):
         by_event[row.event_id].append(row)
     return by_event
+
+
+def _get_position(row: StepRow) -> tuple[int, bool, int, datetime]:
+    return row.number, bool(row.question_id), row.generation, row.saved_at
 
 
 def format_results(saved: Iterable[StepRow]) -> bytes | None:

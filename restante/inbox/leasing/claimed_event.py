@@ -35,9 +35,8 @@ class ClaimedContent(NamedTuple):
 
 def estimate_size(row: EventRow) -> int:
     """Return the most bytes that an event's content adds to a response."""
-    if row.first_claimed_at is None:
-        return row.payload_bytes
-    return row.payload_bytes + PROGRESS_BYTES + steps.estimate_size(row)
+    progress_bytes = 0 if row.first_claimed_at is None else PROGRESS_BYTES
+    return row.payload_bytes + progress_bytes + steps.estimate_size(row)
 
 
 def load_saved(session: Session, rows: Sequence[EventRow]) -> dict[bytes, list[steps.StepRow]]:

@@ -25,6 +25,9 @@ from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 
+COPIED_FIELDS = ("project", "type", "title", "correlation_id", "ordering_key")
+"""The fields of the envelope that an event has again if a member resends it."""
+
 
 def publish_as_member(
     session: Session,
@@ -34,6 +37,7 @@ def publish_as_member(
     project: str,
     payload: bytes,
     copy_of: str | None = None,
+    audit_note: str | None = None,
     **fields: Any,
 ) -> Published:
     """Publish one event, and record it in the audit log without its contents.
@@ -44,6 +48,7 @@ def publish_as_member(
     Args:
         payload: The text of a valid JSON object within the size limit. It is stored byte for byte.
         copy_of: The public id of the event that the member started from. Both are erased together.
+        audit_note: A sentence to add to the audit entry.
         fields: The other fields of the event, as `message` takes them.
 
     Raises:
@@ -64,6 +69,7 @@ def publish_as_member(
     if original_id:
         session.execute(insert(EventCopy).values(event_id=event.event_id, original_id=original_id))
     reason = f"to {recipient} in {project}" + (f", based on {copy_of}" if copy_of else "")
+    reason += f". {audit_note}" if audit_note else ""
     admin.record(session, Action.EVENT_SEND, event.public_id, reason=reason)
     return event
 
@@ -83,11 +89,14 @@ def _lock_original(
 
 
 def build_producer(session: Session, tenant_id: bytes, member_id: str) -> Principal:
-    """Return the producer of a member's events. It may publish in every project of the tenant."""
+    """Return the producer of a member's events. It may publish in every project of the tenant.
+
+    A command has no member, so its id consists of zeros.
+    """
     return Principal(
         tenant_id,
         PrincipalKind.MEMBER,
-        decode_id(Prefix.MEMBER, member_id) or b"",
+        decode_id(Prefix.MEMBER, member_id) or bytes(16),
         "member",
         frozenset({TenantScope.EVENTS_PUBLISH}),
         load_projects(session, tenant_id),

@@ -75,7 +75,14 @@ CANCEL_FILTERS = FilterSet(
     },
     statuses=(Status.PENDING, Status.SCHEDULED),
 )
-LIST_FILTERS = FilterSet({**CANCEL_FILTERS.descriptions, **_CAUSE_FILTER}, (*Status, RETRYING))
+LIST_FILTERS = FilterSet(
+    {
+        **CANCEL_FILTERS.descriptions,
+        "status": f"Only events with this status: {', '.join(Status)} or {RETRYING}.",
+        **_CAUSE_FILTER,
+    },
+    statuses=(*Status, RETRYING),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

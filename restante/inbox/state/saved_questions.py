@@ -29,14 +29,14 @@ from restante.inbox.events.answered_by import AnsweredBy
 from restante.inbox.events.json_text import embed_json
 from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.events.publication import NewEvent, hash_key
-from restante.inbox.events.steps import StepRow, find_size_error
+from restante.inbox.events.steps import StepRow, find_size_error, has_rows
 from restante.inbox.state import locks
 from restante.inbox.state.reports import parse_without_result
 from restante.lifecycle import STATUS_BY_STATE, EventRow, LockedEvent, State
-from restante.models.inbox import EventStep, InboxEvent
+from restante.models.inbox import EventCopy, EventStep, InboxEvent
 from restante.models.types import not_null
 from restante.storage.statements import BulkDelete, BulkInsert, BulkUpdate
-from restante.storage.transaction import may_wait_out_of_order
+from restante.storage.transaction import RetryTransaction, may_wait_out_of_order
 
 
 class QuestionLabel(NamedTuple):
@@ -111,7 +111,7 @@ def save_question(
     Raises:
         PayloadTooLarge: The question has a name, and does not fit beside the event's steps.
     """
-    replaced = _find_by_name(session, asker.event_id, label.name) if asker.question_id else None
+    replaced = _find_by_name(session, asker.event_id, label.name) if has_rows(asker) else None
     size, freed = len(question.payload), replaced.size if replaced else 0
     error = find_size_error("The question", size, asker.step_bytes - freed, "/ask/payload")
     if error and label.name:
@@ -211,16 +211,41 @@ def load_names(session: Session, asker_id: bytes) -> dict[str, str]:
 
 
 def erase_question(session: Session, question: LocatedEvent[StoredRow]) -> None:
-    """Delete the asker's copy of a question, of its result and of the person who answered."""
+    """Delete a question, its result and its answerer from its asker and from that event's copies."""
     lock_askers(session, {question.event_id: question.row.envelope})
     asker_id = _read_asker_id(question.row.envelope)
-    if asker_id and (saved := _find_by_id(session, asker_id, question.event_id)):
+    holder_ids = [asker_id] if asker_id else []
+    while holder_ids:
+        holder_id = holder_ids.pop()
+        if (saved := _find_by_id(session, holder_id, question.event_id)) is None:
+            continue
         outcome = saved.result
         erased = outcome and orjson.dumps(parse_without_result(outcome) | {"answered_by": None})
         statement = update(EventStep).filter_by(
-            event_id=asker_id, name_hash=saved.name_hash, question_id=question.event_id
+            event_id=holder_id, name_hash=saved.name_hash, question_id=question.event_id
         )
         session.execute(statement.values(question=None, result=erased))
+        # The update has waited for any resend that was copying the row. See `lock_unchanged`.
+        holder_ids += session.scalars(select(EventCopy.event_id).filter_by(original_id=holder_id))
+
+
+def lock_unchanged(session: Session, asker_id: bytes, loaded: Sequence[StepRow]) -> None:
+    """Keep an event's loaded questions from being erased until their copies are committed.
+
+    Raises:
+        RetryTransaction: One of them has changed since it was loaded.
+    """
+    for row in loaded:
+        if row.question_id:
+            query = select(EventStep.result).filter_by(event_id=asker_id, name_hash=row.name_hash)
+            query = query.add_columns(EventStep.question).with_for_update()
+            if session.execute(query).first() != (row.result, row.question):
+                raise RetryTransaction
+
+
+def extract_result(outcome: bytes) -> bytes:
+    """Return the `result` of a stored outcome as JSON text. It is the last field."""
+    return outcome.partition(b',"result":')[2].removesuffix(b"}")
 
 
 def _format_outcome(question_id: bytes, answer: Answer) -> bytes:
@@ -237,10 +262,12 @@ def _format_outcome(question_id: bytes, answer: Answer) -> bytes:
 
 
 def _describe(row: StepRow) -> dict[str, object]:
-    """Return a question and its outcome. The `result`, which is stored last, stays JSON text."""
+    """Return a question and its outcome. The `result` stays JSON text."""
     outcome = not_null(row.result)
-    result = outcome.partition(b',"result":')[2].removesuffix(b"}")
-    fields = {"result": orjson.Fragment(result), "question": embed_json(row.question)}
+    fields = {
+        "result": orjson.Fragment(extract_result(outcome)),
+        "question": embed_json(row.question),
+    }
     return parse_without_result(outcome) | fields
 
 

@@ -255,6 +255,15 @@ def record_steps(
     _COUNT_STEP.defer(session, values)
 
 
+def record_kept_steps(
+    session: Session, key: tuple[bytes, int], event_id: bytes, kept: Sequence[steps.StepRow]
+) -> None:
+    """Give an event that this transaction has appended the first steps and answers of another."""
+    steps.copy_rows(session, event_id, kept)
+    asks = sum(row.question_id is not None for row in kept)
+    _COUNT_KEPT.defer(session, [(key, (len(kept) - asks, asks, sum(row.size for row in kept)))])
+
+
 def request_cancel(
     session: Session, events: Sequence[EventRow], now: datetime, *, note: str, actor: str | None
 ) -> None:
@@ -782,6 +791,7 @@ _UPDATES: dict[type, BulkUpdate] = {
 }
 _SAVE_RESULT = BulkUpdate(EventContent, "result", clears=("payload",))
 _SET_ATTEMPTS = BulkUpdate(InboxEvent, "attempts", "forgiven_attempts")
+_COUNT_KEPT = BulkUpdate(InboxEvent, "steps", "asks", "step_bytes")
 _COUNT_STEP = BulkUpdate(
     InboxEvent,
     "attempts",

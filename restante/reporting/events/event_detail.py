@@ -166,6 +166,7 @@ class VisibleContent:
         trace: The stack trace of the last error. Only `read_content` sets it.
         step_results: A JSON object of the results of steps by name. Only `read_content` sets it.
         answers: The same for the answers to questions that have a name.
+        saved: The rows of those steps and of all questions, oldest first.
     """
 
     payload: RedactedJson | None
@@ -175,6 +176,7 @@ class VisibleContent:
     trace: str | None = None
     step_results: bytes | None = None
     answers: bytes | None = None
+    saved: Sequence[steps.StepRow] = ()
 
 
 def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -> VisibleContent:
@@ -202,6 +204,7 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
         trace=trace,
         step_results=steps.format_results(saved),
         answers=orjson.dumps(answers) if answers else None,
+        saved=saved,
     )
 
 

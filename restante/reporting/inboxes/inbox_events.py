@@ -70,6 +70,7 @@ class ListedEvent:
     """An event in a list. A scheduled event has no sequence number. Times are in UTC.
 
     Attributes:
+        created_at: The timestamp in the envelope, as text.
         retry_at: The end of the retry delay, if the event is waiting for it.
     """
 
@@ -90,7 +91,9 @@ class ListedEvent:
     cancel_requested: bool
     claimed_at: datetime | None
     claim_expires_at: datetime | None
+    created_at: str
     available_at: datetime
+    finished_at: datetime | None
     retry_at: datetime | None
     expires_at: datetime | None
     timing: EventTiming | None
@@ -389,7 +392,9 @@ def _build_event(row: ListedRow, now: datetime, timing: EventTiming | None = Non
         cancel_requested=is_claimed and bool(row.cancel_requested),
         claimed_at=row.claimed_at if is_claimed else None,
         claim_expires_at=row.claim_expires_at if is_claimed else None,
+        created_at=envelope["created_at"],
         available_at=row.available_at,
+        finished_at=row.finished_at,
         retry_at=row.not_before if state is State.DELAYED and not awaits_answer(row) else None,
         expires_at=row.expires_at,
         timing=timing,

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from restante.operations import epochs
+from tests.blueprints.support.past_jobs import Jobs
 from tests.restante_server.cli.runner import ServerCli
 from tests.support.serving import SECRET_KEY
 from tests.support.world import open_world
@@ -23,3 +24,8 @@ def cli(
     with open_world(migrated_database_url, {}) as world:
         world.state.database.run(epochs.current)  # Emptying the tables deleted this row.
         yield ServerCli(world)
+
+
+@pytest.fixture
+def jobs(cli: ServerCli) -> Jobs:
+    return Jobs.create(cli.world)

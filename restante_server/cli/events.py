@@ -1,0 +1,156 @@
+"""The `restante event` group, and its commands that list events and send one again."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+import click
+from sqlalchemy.orm import Session
+
+from restante.accounts.admin import AdminCaller
+from restante.errors import RecipientRefused, ValidationFailed
+from restante.ids import Prefix, parse_id
+from restante.inbox.events.publication import Published
+from restante.inbox.publishing.members import COPIED_FIELDS
+from restante.inbox.publishing.provenance import is_server_type
+from restante.inbox.publishing.resend import KeptWork, resend_from_step
+from restante.inbox.reading.event_filter import LIST_FILTERS, EventFilter
+from restante.lifecycle import Status
+from restante.reporting.events.event_detail import read_payload
+from restante.reporting.search.event_rows import list_event_rows
+from restante.storage.pagination import Page
+from restante.storage.transaction import Database
+from restante_server.cli import base, erasure, event_details, output
+from restante_server.cli.event_filters import filter_options, read_filter
+from restante_server.cli.transactions import get_admin_caller, open_database, run_as_admin
+
+_COLUMNS = ("event_id", "available_at", "recipient", "status", "type", "cost_usd", "title")
+
+
+@click.group(
+    cls=base.Group, commands=[event_details.show, erasure.cancel_events, erasure.erase_event]
+)
+def event() -> None:
+    """List, show, resend, cancel or erase events."""
+
+
+@event.command(
+    "list",
+    examples=[
+        "restante event list --recipient support --since 7d",
+        "restante event list --status completed --all --json",
+    ],
+)
+@base.tenant_option
+@filter_options(LIST_FILTERS)
+@base.pagination_options
+@click.option("--all", "lists_all", is_flag=True, help="Print every match, and ignore --limit.")
+@event_details.unredacted_option
+def list_events(
+    tenant: str, *, limit: int, token: str | None, lists_all: bool, unredacted: bool, **filters: Any
+) -> None:
+    """List events with the console's filters, newest first.
+
+    The list has no archived events, and scheduled ones only with --status scheduled. To read a
+    payload or a result, run `restante event show`.
+    """
+    with open_database() as database:
+        admin = database.run(lambda session: get_admin_caller(session, tenant))
+        chosen = database.run(lambda session: read_filter(session, admin, LIST_FILTERS, filters))
+        reader = event_details.choose_reader(admin, unredacted=unredacted)
+        pages = _iter_pages(database, reader, chosen, token, None if lists_all else limit)
+        if lists_all:
+            output.print_stream("events", (page.items for page in pages), _COLUMNS)
+            return
+        rows = []
+        for page in pages:
+            rows += page.items
+            token = page.next_token
+    if not rows:
+        chosen.check_sender()
+    output.print_page("events", Page(rows, token), _COLUMNS)
+
+
+def _iter_pages(
+    database: Database,
+    admin: AdminCaller,
+    filters: EventFilter,
+    token: str | None,
+    limit: int | None,
+) -> Iterator[Page[dict[str, Any]]]:
+    """Yield pages, each from its own transaction, until they have `limit` rows or the list ends."""
+    while True:
+        started_at = time.monotonic()
+        read = partial(list_event_rows, admin=admin, filters=filters, token=token, limit=limit)
+        page = database.run(read)
+        duration = time.monotonic() - started_at
+        yield page
+        token, limit = page.next_token, limit and limit - len(page.items)
+        if token is None or limit == 0:
+            return
+        if database.engine.dialect.name == "sqlite":
+            time.sleep(duration)  # Share the write lock with a server.
+
+
+@event.command(
+    examples=["restante event resend evt_…", "restante event resend evt_… --from-step draft"]
+)
+@base.tenant_option
+@click.argument("event_id")
+@click.option(
+    "--from-step",
+    metavar="NAME",
+    help="Keep the steps and answers that were saved before this step. Nothing is kept from the "
+    "first question to a person onwards.",
+)
+def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
+    """Send a copy of a completed event to the same agent.
+
+    The copy has a new event ID, so each step that is not kept runs again, with its side effects.
+    """
+
+    def work(session: Session, admin: AdminCaller) -> tuple[Published, KeptWork]:
+        original = event_details.get_event(session, admin, event_id)
+        if original.status is not Status.COMPLETED:
+            raise ValidationFailed(
+                f"The event is {original.status}, and only a completed event can be sent again. "
+                "To retry a quarantined event with its steps, run `restante quarantine redrive`."
+            )
+        if is_server_type(original.type):
+            raise ValidationFailed(f"Only the server can send events of the type {original.type}.")
+        if (payload := read_payload(session, admin, parse_id(Prefix.EVENT, event_id))) is None:
+            raise ValidationFailed(event_details.explain_missing_payload(session, admin, original))
+        fields = {name: original.envelope.get(name) for name in COPIED_FIELDS}
+        recipient_id = parse_id(Prefix.AGENT, original.recipient_id)
+        try:
+            return resend_from_step(
+                session,
+                admin,
+                recipient_id,
+                copy_of=event_id,
+                from_step=from_step,
+                payload=payload,
+                **fields,
+            )
+        except RecipientRefused:
+            raise ValidationFailed(
+                f"The agent {original.recipient_id} was removed, or has lost its access to the "
+                f"project {fields['project']}. Restore its access, or use Send again in the console "
+                "to choose another agent."
+            ) from None
+
+    copy, kept = run_as_admin(tenant, work)
+    data = {
+        "event_id": copy.public_id,
+        "copy_of": event_id,
+        "kept_steps": kept.step_names,
+        "kept_answers": kept.answer_names,
+        "warning": kept.warning,
+    }
+    summary = "All steps run again." if from_step is None else kept.summary
+    output.print_result(data, f"Sent the copy {copy.public_id}. {summary}")
+    if kept.warning:
+        output.print_notice(f"Warning: {kept.warning}")
