@@ -18,6 +18,8 @@ export interface DeliveryOptions
     string,
     "accept" | "decline" | ({ decision?: Decision; value?: unknown } & Overrides<wire.NamedAnswer>)
   >;
+  /** With a past event, drop this step and all later steps and answers. */
+  fromStep?: string;
   producer?: Partial<wire.Producer>;
   /** Why the handler must stop. It also aborts the delivery's signal. */
   stopReason?: StopReason | null;
@@ -26,13 +28,17 @@ export interface DeliveryOptions
 /**
  * Build the Delivery of a new event's first attempt. The handler gets a copy of `payload`, as JSON.
  * Steps need no server. Pass saved results as `steps`, and read those of a run from `delivery.event.steps`.
+ *
+ * In place of a payload, pass the output of `restante event show ID --json`, parsed or as text. That supplies the event
+ * with its payload, steps and answers, and the options override those. Only text keeps large integers exact.
  * @example
  * const delivery = makeDelivery({ order: 7 }, { answers: { review: "accept" } });
  * assert.equal(await runHandler(handle, delivery), "refunded");
- * @throws {ConfigurationError} If the payload is not an object, or an option, decision or stop reason is unknown.
+ * @throws {ConfigurationError} If the payload is not an object, or an option, decision or stop reason is unknown. Also
+ *   if a past event has lost its payload or is redacted.
  */
 export function makeDelivery<Payload extends object = any>(
-  payload?: Payload,
+  payload?: Payload | string,
   options?: DeliveryOptions,
 ): Delivery<Payload>;
 

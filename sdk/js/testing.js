@@ -6,6 +6,7 @@ import { HandlerRun } from "./lib/handler_run.js";
 import { copyJson, stringifyJson } from "./lib/json.js";
 import { Delivery } from "./lib/leases.js";
 import { checkNames, omitUndefined, toSnakeCase } from "./lib/options.js";
+import { readPastEvent } from "./lib/past_events.js";
 import { toMessage } from "./lib/publication.js";
 import { systemClock } from "./lib/timing.js";
 
@@ -62,8 +63,12 @@ class TestStore {
 }
 
 export function makeDelivery(payload = {}, options = {}) {
-  const { stop_reason: stopReason, ...fields } = renameFields("The second argument", options);
-  const event = override("The event", buildEvent(payload), fields);
+  const { stop_reason: stopReason, from_step: fromStep, ...fields } = renameFields("The second argument", options);
+  const past = readPastEvent(payload, fromStep);
+  const event = override("The event", { ...buildEvent(past ? past.payload : payload), ...past }, fields);
+  for (const name of past ? ["steps", "answers"] : []) {
+    event[name] = { ...past[name], ...checkObject(name, fields[name] ?? {}) };
+  }
   event.producer = override("producer", PRODUCER, event.producer);
   if (event.steps != null && !isObject(event.steps)) {
     throw new ConfigurationError('steps must be an object of results by name, such as { draft: "Hello" }.');

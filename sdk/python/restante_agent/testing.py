@@ -13,6 +13,7 @@ from uuid import uuid4
 
 from restante_agent import _json, errors
 from restante_agent._internal.handler_context import get_handler_context, use_context
+from restante_agent._internal.past_events import read_past_event
 from restante_agent.client import run_blocking
 from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
@@ -37,31 +38,41 @@ def make_delivery(
     *,
     steps: Mapping[str, object] | None = None,
     answers: Mapping[str, str | Mapping[str, Any]] | None = None,
+    from_step: str | None = None,
     stop_reason: StopReason | str | None = None,
     **fields: Any,
 ) -> Delivery:
     """Build the `Delivery` of a new event's first attempt.
 
     >>> assert handle(make_delivery({"order": 7}, answers={"refund": "accept"})) == "refunded"
+    >>> delivery = make_delivery(Path("job.json").read_bytes(), from_step="draft")
 
     Args:
         payload: A JSON object, dataclass or Pydantic model. The handler gets a copy, as JSON.
+            Or the output of ``restante event show ID --json``, parsed or as text. That supplies the
+            event with its payload, steps and answers, and the other arguments override those.
         steps: The results that earlier runs have saved with `Delivery.step`, by name.
         answers: The answers to `Delivery.ask`, by name. A person's is ``"accept"``, ``"decline"``,
             or a dict such as ``{"decision": "edit", "value": 5}``. An agent's is ``{"result": 42}``,
             and a question without a result has one such as ``{"status": "expired"}``.
+        from_step: With a past event, drop this step and all later steps and answers.
         stop_reason: Why the handler should stop, such as ``"cancel_requested"``.
         **fields: Fields of the event, such as `type`, `attempts`, `progress` or `producer`.
 
     Raises:
         TypeError: A field is unknown or has the wrong type.
-        ValueError: A decision or the stop reason is unknown, or a step is invalid.
+        ValueError: A decision or the stop reason is unknown, a step is invalid, or a past event
+            has lost its payload or is redacted.
 
     """
     if "answer" in fields:
         raise TypeError(
             'Pass answers by the names of their questions: answers={"review": "accept"}.'
         )
+    if (past := read_past_event(payload, from_step)) is not None:
+        payload, fields = past.payload, past.fields | fields
+        steps = past.steps | _check_steps(steps or {})
+        answers = past.answers | _check_answers(answers or {})
     event = _build_event(payload, _check_fields(ClaimedEvent, fields, "event"))
     if steps:
         event["steps"] = _check_steps(steps)

@@ -1,0 +1,52 @@
+/** Reads the JSON that `restante event show --json` prints, for makeDelivery(). */
+import { ConfigurationError } from "./errors.js";
+import { parseJson } from "./json.js";
+
+const FORMAT = "restante-event-1";
+const OWN_KEYS = ["event_id", "payload", "steps", "answers", "step_log"];
+/** What a first attempt has in common with the past event. */
+const EVENT_FIELDS = [
+  ...["event_id", "sequence_number", "project", "type", "title", "priority", "producer", "hops", "payload"],
+  ...["correlation_id", "causation_id", "reply_to", "ordering_key", "corrects", "traceparent"],
+  ...["schedule", "created_at", "available_at", "max_attempts"],
+];
+
+/**
+ * Return the fields of a past event without the work from `fromStep` onwards, or null for a payload.
+ * @returns {Record<string, any> | null}
+ */
+export function readPastEvent(value, fromStep) {
+  const given = typeof value === "string" ? tryParse(value) : value;
+  if (given?.format !== FORMAT || !OWN_KEYS.every((key) => Object.hasOwn(given, key))) {
+    if (fromStep == null) return null;
+    throw new ConfigurationError("fromStep needs the output of `restante event show ID --json`.");
+  }
+  // Steps that are missing would silently run their functions.
+  if (given.incomplete) throw new ConfigurationError(`The event ${given.event_id} cannot be run. ${given.incomplete}`);
+  const dropped = fromStep == null ? [] : findLaterWork(given.step_log, fromStep);
+  const keep = (kind, saved) => {
+    const names = new Set(dropped.filter((entry) => entry.kind === kind).map((entry) => entry.name));
+    return Object.fromEntries(Object.entries(saved).filter(([name]) => !names.has(name)));
+  };
+  const fields = EVENT_FIELDS.filter((name) => given[name] != null).map((name) => [name, given[name]]);
+  return { ...Object.fromEntries(fields), steps: keep("step", given.steps), answers: keep("question", given.answers) };
+}
+
+/** Return the entries from a step onwards. It starts with a question that it has asked. */
+function findLaterWork(log, fromStep) {
+  const names = log.filter((entry) => entry.kind === "step").map((entry) => entry.name);
+  if (!names.includes(fromStep)) {
+    const choices = names.map((name) => JSON.stringify(name)).join(", ");
+    const remedy = names.length ? `Use one of: ${choices}.` : "It has saved none.";
+    throw new ConfigurationError(`fromStep is ${JSON.stringify(fromStep)}, but the event has no such step. ${remedy}`);
+  }
+  return log.slice(log.findIndex((entry) => (entry.kind === "step" ? entry.name : entry.step) === fromStep));
+}
+
+function tryParse(text) {
+  try {
+    return parseJson(text);
+  } catch {
+    return null;
+  }
+}

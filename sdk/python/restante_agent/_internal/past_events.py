@@ -1,0 +1,65 @@
+"""Read the JSON that `restante event show --json` prints, for `make_delivery`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from restante_agent import _json
+
+_FORMAT = "restante-event-1"
+_OWN_KEYS = {"event_id", "payload", "steps", "answers", "step_log"}
+_EVENT_FIELDS = (
+    *("event_id", "sequence_number", "project", "type", "title", "priority", "producer", "hops"),
+    *("correlation_id", "causation_id", "reply_to", "ordering_key", "corrects", "traceparent"),
+    *("schedule", "created_at", "available_at", "max_attempts"),
+)
+"""What a first attempt has in common with the past event."""
+
+
+class PastEvent(NamedTuple):
+    """The arguments of `make_delivery` that a past event supplies."""
+
+    payload: Any
+    fields: dict[str, Any]
+    steps: dict[str, Any]
+    answers: dict[str, Any]
+
+
+def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
+    """Return a past event without the work from `from_step` onwards, or None for a payload.
+
+    Raises:
+        ValueError: The event is incomplete, or has no such step.
+
+    """
+    if isinstance(given, str | bytes):
+        with suppress(ValueError):
+            given = _json.loads(given)
+    if not (
+        isinstance(given, Mapping) and given.get("format") == _FORMAT and given.keys() >= _OWN_KEYS
+    ):
+        if from_step is not None:
+            raise ValueError("from_step needs the output of `restante event show ID --json`.")
+        return None
+    if given.get("incomplete"):  # Steps that are missing would silently run their functions.
+        raise ValueError(f"The event {given['event_id']} cannot be run. {given['incomplete']}")
+    dropped = set() if from_step is None else _find_later_work(given["step_log"], from_step)
+    return PastEvent(
+        given["payload"],
+        {name: given[name] for name in _EVENT_FIELDS if given.get(name) is not None},
+        {name: value for name, value in given["steps"].items() if ("step", name) not in dropped},
+        {n: value for n, value in given["answers"].items() if ("question", n) not in dropped},
+    )
+
+
+def _find_later_work(log: list[dict[str, Any]], from_step: str) -> set[tuple[str, str]]:
+    """Return the kinds and names from a step onwards. It starts with a question that it has asked."""
+    names = [entry["name"] for entry in log if entry["kind"] == "step"]
+    if from_step not in names:
+        choices = ", ".join(map(repr, names))
+        remedy = f"Use one of: {choices}." if names else "It has saved none."
+        raise ValueError(f"from_step is {from_step!r}, but the event has no such step. {remedy}")
+    steps = [entry["name"] if entry["kind"] == "step" else entry["step"] for entry in log]
+    return {(entry["kind"], entry["name"]) for entry in log[steps.index(from_step) :]}
