@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from itertools import zip_longest
 from typing import Any
 
 import click
@@ -105,7 +106,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
         click.echo("\n".join(map(escape_unprintable, _describe(facts, content))))
         return
     stored = {
-        "payload": content.payload and content.payload.read(),
+        "payload": content.payload.read() if content.payload else None,
         "result": content.result,
         "progress": content.progress,
         "steps": content.step_results or b"{}",
@@ -158,7 +159,7 @@ def _build_log_entry(row: StepRow) -> dict[str, Any]:
 def _describe(facts: Mapping[str, Any], content: VisibleContent) -> Iterator[str]:
     """Yield the lines for a person. The caller escapes them."""
     yield from _format_fields({name: facts[name] for name in _HEADER_FIELDS})
-    payload = content.payload and content.payload.read()
+    payload = content.payload.read() if content.payload else None
     sections = {
         "run": _format_fields(facts["run"] or {}),
         "last_error": _format_fields(facts["last_error"] or {}),
@@ -188,7 +189,7 @@ def _format_timeline_entry(entry: Mapping[str, Any]) -> str:
 
 def _describe_steps(log: list[dict[str, Any]], content: VisibleContent) -> list[str]:
     lines = []
-    for entry, row in zip(log, content.saved or [None] * len(log), strict=True):
+    for entry, row in zip_longest(log, content.saved):
         name = "[redacted]" if entry["name"] is None else entry["name"] or "(no name)"
         line = f"{entry['at']} {entry['kind']} {name}{'' if entry['generation'] else ' (kept)'}"
         if row is None:

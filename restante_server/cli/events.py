@@ -69,8 +69,6 @@ def list_events(
         for page in pages:
             rows += page.items
             token = page.next_token
-    if not rows:
-        chosen.check_sender()
     output.print_page("events", Page(rows, token), _COLUMNS)
 
 
@@ -82,11 +80,15 @@ def _iter_pages(
     limit: int | None,
 ) -> Iterator[Page[dict[str, Any]]]:
     """Yield pages, each from its own transaction, until they have `limit` rows or the list ends."""
+    has_matches = token is not None
     while True:
         started_at = time.monotonic()
         read = partial(list_event_rows, admin=admin, filters=filters, token=token, limit=limit)
         page = database.run(read)
         duration = time.monotonic() - started_at
+        has_matches = has_matches or bool(page.items)
+        if page.next_token is None and not has_matches:
+            filters.check_sender()
         yield page
         token, limit = page.next_token, limit and limit - len(page.items)
         if token is None or limit == 0:
@@ -104,7 +106,7 @@ def _iter_pages(
     "--from-step",
     metavar="NAME",
     help="Keep the steps and answers that were saved before this step. Nothing is kept from the "
-    "first question to a person onwards.",
+    "first question to a person onward.",
 )
 def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
     """Send a copy of a completed event to the same agent.
@@ -123,7 +125,7 @@ def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
             raise ValidationFailed(f"Only the server can send events of the type {original.type}.")
         if (payload := read_payload(session, admin, parse_id(Prefix.EVENT, event_id))) is None:
             raise ValidationFailed(event_details.explain_missing_payload(session, admin, original))
-        fields = {name: original.envelope.get(name) for name in COPIED_FIELDS}
+        fields: dict[str, Any] = {name: original.envelope.get(name) for name in COPIED_FIELDS}
         recipient_id = parse_id(Prefix.AGENT, original.recipient_id)
         try:
             return resend_from_step(

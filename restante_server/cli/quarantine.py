@@ -132,7 +132,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
         return facts, read_content(session, reader, raw_id)
 
     facts, content = run_as_admin(tenant, work)
-    payload = content.payload and content.payload.read()
+    payload = content.payload.read() if content.payload else None
     click.echo(
         output.format_json_with(facts, {"payload": payload})
         if output.wants_json()

@@ -11,6 +11,7 @@ from itertools import groupby, pairwise
 from blueprints.console.common.filters import consumer_label
 from restante.audit.entries import Action
 from restante.inbox.events.steps import KEPT_GENERATION, FinishedStep
+from restante.inbox.publishing.members import COMMAND_ID
 from restante.lifecycle import Status
 from restante.models.audit import AuditEntry
 from restante.reporting.events.event_detail import EventDetail
@@ -192,11 +193,12 @@ def find_replacement(event: EventDetail) -> str | None:
 
 def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     producer = event.envelope["producer"]
+    sender = producer["id"] if producer["kind"] == "member" else producer["name"]
     yield TimelineEntry(
         icon="publish",
         title="Published",
         at=event.created_at,
-        actor=producer["id"] if producer["kind"] == "member" else producer["name"],
+        actor="a command" if sender == COMMAND_ID else sender,
     )
     ended_early = event.finished_at is not None and event.finished_at < event.available_at
     if event.available_at - event.created_at > timedelta(seconds=1) and not ended_early:

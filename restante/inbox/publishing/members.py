@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import load_projects
-from restante.audit.entries import Action
+from restante.audit.entries import Action, ActorKind
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.events import lookup, timeline
@@ -27,6 +27,8 @@ from restante.permissions.scopes import TenantScope
 
 COPIED_FIELDS = ("project", "type", "title", "correlation_id", "ordering_key")
 """The fields of the envelope that an event has again if a member resends it."""
+COMMAND_ID = encode_id(Prefix.MEMBER, bytes(16))
+"""The producer's id in an event that a command has sent, because a command has no member."""
 
 
 def publish_as_member(
@@ -62,7 +64,9 @@ def publish_as_member(
     recipient = encode_id(Prefix.AGENT, recipient_id)
     checked = message([recipient], project=project, payload={}, **fields)
     publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
-    producer = build_producer(session, admin.tenant_id, admin.audit.actor.id or "")
+    actor = admin.audit.actor
+    member_id = COMMAND_ID if actor.kind is ActorKind.COMMAND else actor.id
+    producer = build_producer(session, admin.tenant_id, member_id or "")
     original_id = _lock_original(session, admin, copy_of, recipient_id) if copy_of else None
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
@@ -89,14 +93,11 @@ def _lock_original(
 
 
 def build_producer(session: Session, tenant_id: bytes, member_id: str) -> Principal:
-    """Return the producer of a member's events. It may publish in every project of the tenant.
-
-    A command has no member, so its id consists of zeros.
-    """
+    """Return the producer of a member's events. It may publish in every project of the tenant."""
     return Principal(
         tenant_id,
         PrincipalKind.MEMBER,
-        decode_id(Prefix.MEMBER, member_id) or bytes(16),
+        decode_id(Prefix.MEMBER, member_id) or b"",
         "member",
         frozenset({TenantScope.EVENTS_PUBLISH}),
         load_projects(session, tenant_id),

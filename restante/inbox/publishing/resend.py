@@ -199,7 +199,7 @@ _ASKED_A_PERSON = "it was put to a person, whose answer is never copied"
 
 def _warn(name: str, problem: str) -> str:
     question = f"the question {name!r}" if name else "an earlier question"
-    return f"Nothing is kept from {question} onwards, because {problem}. All later steps run again."
+    return f"Nothing is kept from {question} onward, because {problem}. All later steps run again."
 
 
 def _keep_asked_of_agents(session: Session, question_ids: Collection[bytes]) -> set[bytes]:

@@ -12,7 +12,7 @@ const EVENT_FIELDS = [
 ];
 
 /**
- * Return the fields of a past event without the work from `fromStep` onwards, or null for a payload.
+ * Return the fields of a past event without the work from `fromStep` onward, or null for a payload.
  * @returns {Record<string, any> | null}
  */
 export function readPastEvent(value, fromStep) {
@@ -32,7 +32,7 @@ export function readPastEvent(value, fromStep) {
   return { ...Object.fromEntries(fields), steps: keep("step", given.steps), answers: keep("question", given.answers) };
 }
 
-/** Return the entries from a step onwards. It starts with a question that it has asked. */
+/** Return the entries from a step onward. It starts with a question that it has asked. */
 function findLaterWork(log, fromStep) {
   const names = log.filter((entry) => entry.kind === "step").map((entry) => entry.name);
   if (!names.includes(fromStep)) {

@@ -24,6 +24,8 @@ def test_copy_without_a_step_repeats_everything(cli: ServerCli, jobs: Jobs) -> N
     assert jobs.claimed.items() >= (fields | {"payload": {"n": 1}}).items()
     assert jobs.claimed["producer"]["id"] == "opr_" + "0" * 32
     assert cli.list_audited() == ["payload.read", "event.send"]
+    jobs.person.browser.get(f"/events/{sent['event_id']}")
+    assert "Published by a command" in jobs.person.browser.page.text
 
 
 def test_copy_keeps_the_work_before_the_step_but_not_its_cost(cli: ServerCli, jobs: Jobs) -> None:

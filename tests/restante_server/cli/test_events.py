@@ -26,7 +26,7 @@ def test_list_has_titles_and_costs_and_needs_no_audit(cli: ServerCli, jobs: Jobs
     assert line[header.index("title") :] == "Ticket 7"
     assert cli.run("event list --until 1d").stdout == "No events.\n"
     assert cli.error("event list --since yesterday").startswith("Error: --since: ")
-    assert cli.error("event list --sender nobody").startswith("Error: --sender: ")
+    assert cli.error("event list --all --sender nobody").startswith("Error: --sender: ")
     assert cli.list_audited() == []
 
 

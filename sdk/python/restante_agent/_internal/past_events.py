@@ -28,7 +28,7 @@ class PastEvent(NamedTuple):
 
 
 def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
-    """Return a past event without the work from `from_step` onwards, or None for a payload.
+    """Return a past event without the work from `from_step` onward, or None for a payload.
 
     Raises:
         ValueError: The event is incomplete, or has no such step.
@@ -55,7 +55,7 @@ def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
 
 
 def _find_later_work(log: list[dict[str, Any]], from_step: str) -> set[tuple[str, str]]:
-    """Return the kinds and names from a step onwards. It starts with a question that it has asked."""
+    """Return the kinds and names from a step onward. It starts with a question that it has asked."""
     names = [entry["name"] for entry in log if entry["kind"] == "step"]
     if from_step not in names:
         choices = ", ".join(map(repr, names))
