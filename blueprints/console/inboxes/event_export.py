@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -28,13 +29,13 @@ from restante.permissions.roles import Permission, role_allows
 from restante.reporting.search.event_rows import COLUMNS, list_event_rows
 from restante.storage.pagination import Page
 from restante_server.extensions import app_state
-from restante_server.fairness.scheduler import pace
 
 blueprint = Blueprint("event_export", __name__)
 
 _COLUMNS = (*COLUMNS, "result")
 _AUDITED_VALUES = ("recipient", "sender", "project", "type", "status", "since", "until")
 """The other filters can hold personal data, and the audit log is never erased."""
+_MAX_PAUSE_SECONDS = 0.1
 _STOPPED = "This export is incomplete, because your session or your access has ended."
 
 
@@ -72,12 +73,18 @@ def _stream_csv(filters: EventFilter) -> Iterator[str]:
     def iter_parts() -> Iterator[str]:
         yield format_csv_header(_COLUMNS)
         token = None
-        while (page := database.run(partial(read, token=token))) is not None:
-            yield "".join(map(_format_row, page.items))
+        while True:
+            started_at = time.monotonic()
+            if (page := database.run(partial(read, token=token))) is None:
+                yield format_csv_row([_STOPPED])
+                return
+            text = "".join(map(_format_row, page.items))
+            duration = time.monotonic() - started_at
+            yield text
             if (token := page.next_token) is None:
                 return
-            pace()
-        yield format_csv_row([_STOPPED])
+            # A claim needs several turns of the event loop, so a brief pause would slow agents down.
+            time.sleep(min(duration, _MAX_PAUSE_SECONDS))
 
     return iter_parts()
 
