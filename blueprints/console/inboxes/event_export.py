@@ -74,12 +74,12 @@ def _stream_csv(filters: EventFilter) -> Iterator[str]:
         yield format_csv_header(_COLUMNS)
         token = None
         while True:
-            started_at = time.monotonic()
+            started_at = time.thread_time()
             if (page := database.run(partial(read, token=token))) is None:
                 yield format_csv_row([_STOPPED])
                 return
             text = "".join(map(_format_row, page.items))
-            duration = time.monotonic() - started_at
+            duration = time.thread_time() - started_at
             yield text
             if (token := page.next_token) is None:
                 return

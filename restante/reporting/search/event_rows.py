@@ -29,7 +29,7 @@ from restante.reporting.search.event_search import list_tenant_events
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
 
-PAGE_SIZE = 100
+PAGE_SIZE = 200
 MAX_RESULT_BYTES = 32_000
 """Excel allows 32,767 characters in a cell."""
 RUN_COLUMNS = ("cost_usd", "input_tokens", "output_tokens", "turns")
