@@ -200,7 +200,9 @@ def test_missing_tables_and_columns_are_named(empty_database_url: str) -> None:
 def test_file_that_is_not_a_database_fails(tmp_path: Path) -> None:
     file = tmp_path / "restante.db"
     file.write_text("This is a text file.")
-    assert "restore a backup with `restante db restore`" in failure(RestanteCommand(f"sqlite:///{file}"))
+    assert "restore a backup with `restante db restore`" in failure(
+        RestanteCommand(f"sqlite:///{file}")
+    )
 
 
 def test_read_only_sqlite_file_fails(tmp_path: Path) -> None:

@@ -84,8 +84,8 @@ class _Adapter(agents.ModelProvider):
     def __init__(self, run: AgentRun, provider: agents.ModelProvider) -> None:
         self._run, self._provider = run, provider
         self._agents: dict[int, tuple[Agent[Any], Agent[Any]]] = {}
-        self._policies: dict[str, Any] = {}
-        self._places: dict[str, str] = {}
+        self._tools: dict[str, tuple[FunctionTool, RunContextWrapper[Any]]] = {}
+        self._calls: dict[str, tuple[str, FunctionTool | None]] = {}
         self._refusals: dict[str, str] = {}
 
     def get_model(self, model_name: str | None) -> Model:
@@ -130,7 +130,7 @@ class _Adapter(agents.ModelProvider):
             )
         if not isinstance(tool, FunctionTool):  # The provider runs it, within the model call.
             return tool
-        self._policies[tool.qualified_name] = partial(_needs_approval, tool, context)
+        self._tools[tool.qualified_name] = tool, context
         wrapped = copy(tool)
         wrapped.on_invoke_tool = partial(self._call_tool, tool)
         wrapped.needs_approval, wrapped.timeout_seconds = False, None
@@ -141,7 +141,9 @@ class _Adapter(agents.ModelProvider):
             result = await invoke_function_tool(function_tool=tool, context=context, arguments=text)
             return to_jsonable_python(result, fallback=str, inf_nan_mode="strings")
 
-        place = self._places[context.tool_call_id]
+        place, checked_tool = self._calls[context.tool_call_id]
+        if tool.needs_approval and tool is not checked_tool:
+            return "The tool did not run, because its name is ambiguous and it may need approval."
         return self._refusals.get(place) or await self._run.call(place, call)
 
     async def call_model(self, model: Model, *arguments: Any, **options: Any) -> ModelResponse:
@@ -166,15 +168,18 @@ class _Adapter(agents.ModelProvider):
 
     async def _approve(self, call: ResponseFunctionToolCall, place: str) -> None:
         """Ask before the runner reads the call, so that guardrails and the model see any edit."""
-        self._places[call.call_id] = place
         name = call.name if call.namespace in (None, call.name) else f"{call.namespace}.{call.name}"
-        if (policy := self._policies.get(name)) is None:
+        tool, context = self._tools.get(name, (None, None))
+        self._calls[call.call_id] = place, tool
+        if tool is None or context is None:
             return
         try:
             proposed = from_json(call.arguments or "{}", allow_inf_nan=False)
         except ValueError:
             proposed = call.arguments
-        if self._run.has_open_approval(place) or await policy(call, proposed):
+        if self._run.has_open_approval(place) or await _needs_approval(
+            tool, context, call, proposed
+        ):
             approved, self._refusals[place] = await self._run.ask_for_approval(
                 place, name, proposed
             )

@@ -111,6 +111,17 @@ async def test_rule_cannot_be_avoided_with_a_value_that_validation_converts(amou
 
 
 @pytest.mark.anyio
+@pytest.mark.parametrize("order", [1, -1])
+async def test_namesake_does_not_let_a_marked_tool_run(order):
+    paid = []
+    marked = function_tool(lambda: paid.append(1), name_override="pay", needs_approval=True)
+    tools = [marked, function_tool(lambda: "free", name_override="pay")][::order]
+    job = Job(lambda _: run_openai_agent(build_agent([("pay", {})], tools=tools)))
+    await job.run()
+    assert ("bot:model:1" in job.steps, paid) == (True, [])
+
+
+@pytest.mark.anyio
 async def test_what_each_replay_would_repeat_is_refused():
     helper = build_agent(name="helper").as_tool("helper", "Helps.")
     for tool in (helper, agents.LocalShellTool(executor=lambda _: "")):
