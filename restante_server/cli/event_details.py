@@ -12,17 +12,14 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
-from restante.accounts.projects import (
-    MAX_KEEP_PAYLOAD_SECONDS,
-    SUGGESTED_KEEP_PAYLOAD_SECONDS,
-    load_projects,
-)
+from restante.accounts.projects import MAX_KEEP_PAYLOAD_SECONDS, load_projects
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.steps import StepRow
 from restante.inbox.state.reports import parse_without_result
 from restante.inbox.state.saved_questions import extract_result
 from restante.lifecycle import Status
+from restante.models.accounts import DEFAULT_KEEP_PAYLOAD_SECONDS
 from restante.models.members import Role
 from restante.reporting.events.event_detail import (
     EventDetail,
@@ -76,7 +73,7 @@ def explain_missing_payload(session: Session, admin: AdminCaller, event: EventDe
     slug = event.envelope["project"]
     seconds = load_projects(session, admin.tenant_id)[slug].keep_payload_seconds
     rule = f"keeps them for {seconds:,} seconds after" if seconds else "deletes them on"
-    suggested = max(SUGGESTED_KEEP_PAYLOAD_SECONDS, min(2 * seconds, MAX_KEEP_PAYLOAD_SECONDS))
+    suggested = max(DEFAULT_KEEP_PAYLOAD_SECONDS, min(2 * seconds, MAX_KEEP_PAYLOAD_SECONDS))
     return (
         f"The payload, steps and answers are no longer kept. The project {slug} {rule} completion. "
         "To keep those of future events for longer, run "
