@@ -80,7 +80,8 @@ class Adapter {
   async #callModel(model, call) {
     const saved = await this.run.callModel(async () => {
       const prompt = call.prompt.map((message) => this.#applyEdits(message));
-      const { request, response, ...result } = await model.doGenerate({ ...call, prompt });
+      const abortSignal = AbortSignal.any([this.run.delivery.signal, call.abortSignal].filter(Boolean));
+      const { request, response, ...result } = await model.doGenerate({ ...call, prompt, abortSignal });
       const { inputTokens, outputTokens } = result.usage;
       this.run.report(count(inputTokens), count(outputTokens), Number(result.providerMetadata?.gateway?.cost));
       return toJson({ ...result, response: { id: response?.id, modelId: response?.modelId } });

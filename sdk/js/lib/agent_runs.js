@@ -143,8 +143,9 @@ export class AgentRun {
       .ask(await this.#name(place), this.#approvals, question)
       .catch((error) => (error instanceof AskFailed ? {} : Promise.reject(error)));
     if (["accept", "edit"].includes(decision) && isObject(value)) return value;
+    const reason = decision === "decline" ? "a person declined it" : "no person approved it";
     const reply = decision && value ? ` The reply was: ${stringifyJson(value)}` : "";
-    throw new Error(`The tool did not run, because no person approved it.${reply}`);
+    throw new Error(`The tool did not run, because ${reason}.${reply}`);
   }
 
   async #name(place) {

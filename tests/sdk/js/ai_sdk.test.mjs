@@ -132,7 +132,7 @@ test("a marked tool runs only as a person has approved it", async () => {
     [{ decision: "edit", value: { txet: "Hi" } }, [], /invalid/],
     [{ decision: "edit", value: "Hi" }, [], /did not run/],
     [{ decision: "respond", value: "Be formal." }, [], /Be formal/],
-    ["decline", [], /did not run/],
+    ["decline", [], /a person declined/],
     [{ status: "expired" }, [], /did not run/],
     [{ result: { decision: "accept", value: { text: "Hello" } } }, [], /did not run/],
   ]) {
@@ -196,4 +196,14 @@ test("a run after a failed one keeps its own results", async () => {
     delete job.steps["bot:model:1"];
   }
   assert.deepEqual(prompts, ["fallback", "b", "a", "b"]);
+});
+
+test("a model call is aborted when its handler must stop", async () => {
+  const { run, settings } = build();
+  const delivery = makeDelivery();
+  await runHandler(run, delivery);
+  const [{ abortSignal }] = settings.model.doGenerateCalls;
+  assert.equal(abortSignal.aborted, false);
+  delivery.stop("cancel_requested");
+  assert.equal(abortSignal.aborted, true);
 });

@@ -139,7 +139,12 @@ class _Adapter(agents.ModelProvider):
     async def _call_tool(self, tool: FunctionTool, context: ToolContext[Any], text: str) -> Any:
         async def call() -> Any:
             result = await invoke_function_tool(function_tool=tool, context=context, arguments=text)
-            return to_jsonable_python(result, fallback=str, inf_nan_mode="strings")
+            saved = to_jsonable_python(result, fallback=str, inf_nan_mode="strings")
+            if tool.output_json_schema is not None or str(saved) == str(result):
+                return saved
+            # The model must read an object's own text, which can leave out private fields.
+            output = agents.ItemHelpers.tool_call_output_item(context.tool_call, result)["output"]
+            return output if isinstance(output, str) else saved
 
         place, checked_tool = self._calls[context.tool_call_id]
         if tool.needs_approval and tool is not checked_tool:

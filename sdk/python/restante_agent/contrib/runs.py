@@ -173,8 +173,9 @@ class AgentRun:
             return Verdict(refusal="The tool did not run, because nobody approved this call.")
         if answer.decision in ("accept", "edit") and isinstance(answer.value, dict):
             return Verdict(answer.value)
+        reason = "a person declined it" if answer.decision == "decline" else "no person approved it"
         reply = f" The reply was: {answer.value}" if answer.decision and answer.value else ""
-        return Verdict(refusal=f"The tool did not run, because no person approved it.{reply}")
+        return Verdict(refusal=f"The tool did not run, because {reason}.{reply}")
 
     def _name(self, place: str) -> str:
         name = f"{self._prefix}:{place}"

@@ -147,7 +147,7 @@ def test_killed_job_repeats_no_saved_call(framework, tmp_path):
     }
     model_calls = [world.calls[turn][-1] for turn in range(30)]
     assert sorted({int(call_id.split("_")[1]) for call_id in calls}) == model_calls[:-1]
-    assert "no person approved" in outputs.pop("account")
+    assert "a person declined" in outputs.pop("account")
     assert "account" not in world.calls
     assert len(outputs) == OUTPUTS_BEFORE[-1] - 1
     for key, output in outputs.items():

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from datetime import date
 
 import agents
 import pytest
 from agents import Agent, function_tool
 from agents.mcp import MCPServerStdio
+from pydantic import BaseModel, Field
 
 from restante_agent import Reject
 from restante_agent.contrib.openai_agents import RestanteRunner
@@ -129,3 +131,19 @@ async def test_what_each_replay_would_repeat_is_refused():
             await Job(lambda _: run_openai_agent(build_agent(tools=[tool]))).run()  # noqa: B023
     with pytest.raises(Reject, match="session in steps"):
         await Job(lambda _: RestanteRunner.run(build_agent(), "Go", session=object())).run()
+
+
+class Account(BaseModel):
+    name: str
+    password: str = Field(repr=False)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    "result", [Account(name="Ana", password="hunter2"), (1, date(2027, 1, 5)), {"ok": True}, None]
+)
+async def test_model_reads_a_result_as_it_does_outside_a_handler(result):
+    agent = build_agent([("look", {})], tools=[function_tool(lambda: result, name_override="look")])
+    expected = await run_openai_agent(agent)
+    job = Job(lambda _: run_openai_agent(agent))
+    assert [await job.run(), await job.run()] == [expected, expected]

@@ -126,7 +126,7 @@ async def test_blocking_tool_waits_for_an_answer_after_its_sibling_is_saved(buil
         ({"decision": "edit", "value": {"txet": "Hi"}}, [], "Go | "),
         ({"decision": "edit", "value": "Hi"}, [], "did not run"),
         ({"decision": "respond", "value": "Be formal."}, [], "Be formal."),
-        ("decline", [], "did not run"),
+        ("decline", [], "a person declined"),
         ({"status": "expired"}, [], "did not run"),
         ({"result": {"decision": "accept", "value": {"text": "Hello"}}}, [], "did not run"),
     ],
