@@ -1,4 +1,4 @@
-"""Applications that only publish do not need the server's dependencies."""
+"""An application needs only the dependencies of the part that it imports."""
 
 from __future__ import annotations
 
@@ -12,8 +12,13 @@ from tests.support.paths import ROOT
 pytestmark = pytest.mark.quick
 
 
-def test_inbox_imports_without_server_libraries() -> None:
+def import_without(modules, blocked):
     # A None entry in sys.modules makes importing that name fail.
+    program = f"import sys; sys.modules.update(dict.fromkeys({blocked})); import {modules}"
+    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)
+
+
+def test_inbox_imports_without_server_libraries() -> None:
     blocked = [
         "authlib",
         "cryptography",
@@ -24,5 +29,9 @@ def test_inbox_imports_without_server_libraries() -> None:
         "pydantic",
         "structlog",
     ]
-    program = f"import sys; sys.modules.update(dict.fromkeys({blocked})); import restante.inbox"
-    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)
+    import_without("restante.inbox", blocked)
+
+
+def test_sdk_imports_without_any_framework() -> None:
+    blocked = ["agents", "langgraph", "openai", "pydantic", "pydantic_ai", "pydantic_core"]
+    import_without("restante_agent, restante_agent.testing, restante_agent.contrib", blocked)
