@@ -78,7 +78,7 @@ def test_total_covers_every_event_and_outlives_them(world: World, bob: Caller) -
         save_history(world)
     world.state.database.run(lambda s: s.execute(delete(EventRun)))
     expected = ["$1,200.00", "1,200,000", "12,000"]
-    assert read_usage(world) == {"bob": expected, "Total": expected}
+    assert read_usage(world) == {"bob": expected, "Total reported": expected}
 
 
 def test_each_report_of_a_long_job_counts_once(world: World, alice: Caller, bob: Caller) -> None:
@@ -104,7 +104,7 @@ def test_each_report_of_a_long_job_counts_once(world: World, alice: Caller, bob:
     (event,) = alice.claim()
     for _ in range(2):
         settle(alice, event, "ack", run=spent(100))
-    assert read_usage(world, "?range=1h")["Total"] == ["$173.00", "173,000", "1,730"]
+    assert read_usage(world, "?range=1h")["Total reported"] == ["$173.00", "173,000", "1,730"]
     grown = [now - then for now, then in zip(read_counters(world), before, strict=True)]
     assert grown == pytest.approx([173, 173_000, 1_730])
 
@@ -123,7 +123,7 @@ def test_event_that_never_completes_keeps_its_cost(world: World, bob: Caller, en
         erase(admin, event)
     try_settle(bob, event, "release", run=spent(2))
     assert bob.claim() == []
-    assert read_usage(world)["Total"][0] == "$2.00"
+    assert read_usage(world)["Total reported"][0] == "$2.00"
 
 
 def test_final_report_corrects_an_estimate(world: World, bob: Caller) -> None:
@@ -135,7 +135,7 @@ def test_final_report_corrects_an_estimate(world: World, bob: Caller) -> None:
     world.pass_time(3_500)
     settle(bob, event, "ack", run=spent(3))
     world.pass_time(600)
-    assert read_usage(world, "?range=6h")["Total"] == ["$3.00", "3,000", "30"]
+    assert read_usage(world, "?range=6h")["Total reported"] == ["$3.00", "3,000", "30"]
     assert read_usage(world, "?range=1h") == {}
     assert read_counters(world)[1] - before[1] == 5_000  # A counter never falls.
 
@@ -151,9 +151,9 @@ def test_period_project_and_tenant_limit_the_figures(world: World) -> None:
     world.pass_time(2 * 86_400)
     complete(world.agent("shop", "reader", verbs("main")), cost_usd=4)
     for query, expected in {
-        "?range=24h": {"reader": "$4.00", "Total": "$4.00"},
-        "?range=7d": {"reader": "$4.00", "writer": "$3.00", "Total": "$7.00"},
-        "?range=30d&project=mail": {"writer": "$2.00", "Total": "$2.00"},
+        "?range=24h": {"reader": "$4.00", "Total reported": "$4.00"},
+        "?range=7d": {"reader": "$4.00", "writer": "$3.00", "Total reported": "$7.00"},
+        "?range=30d&project=mail": {"writer": "$2.00", "Total reported": "$2.00"},
     }.items():
         costs = [(name, row[0]) for name, row in read_usage(world, query, "shop").items()]
         assert costs == list(expected.items())
@@ -177,7 +177,7 @@ def test_unusual_amounts(
     for _ in range(2):
         complete(bob, **run)
         save_history(world)
-    assert read_usage(world)["Total"] == expected
+    assert read_usage(world)["Total reported"] == expected
 
 
 def test_total_includes_the_agents_that_are_not_listed(
@@ -187,8 +187,13 @@ def test_total_includes_the_agents_that_are_not_listed(
     for dollars in (1, 4, 2):
         complete(world.agent("acme", f"agent-{dollars}", verbs("main")), cost_usd=dollars)
     costs = {name: row[0] for name, row in read_usage(world).items()}
-    assert costs == {"agent-4": "$4.00", "2 other agents": "$3.00", "Total": "$7.00"}
-    assert list(read_usage(world, "?needs=all")) == ["agent-4", "agent-2", "agent-1", "Total"]
+    assert costs == {"agent-4": "$4.00", "2 other agents": "$3.00", "Total reported": "$7.00"}
+    assert list(read_usage(world, "?needs=all")) == [
+        "agent-4",
+        "agent-2",
+        "agent-1",
+        "Total reported",
+    ]
 
 
 def test_counting_adds_no_statement(bob: Caller, record_statements: Callable[[], Any]) -> None:
