@@ -12,7 +12,7 @@ from tests.support.paths import ROOT
 pytestmark = pytest.mark.quick
 
 
-def import_without(modules, blocked):
+def import_without(modules: str, blocked: list[str]) -> None:
     # A None entry in sys.modules makes importing that name fail.
     program = f"import sys; sys.modules.update(dict.fromkeys({blocked})); import {modules}"
     subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)

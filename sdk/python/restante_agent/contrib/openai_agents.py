@@ -140,7 +140,11 @@ class _Adapter(agents.ModelProvider):
         async def call() -> Any:
             result = await invoke_function_tool(function_tool=tool, context=context, arguments=text)
             saved = to_jsonable_python(result, fallback=str, inf_nan_mode="strings")
-            if tool.output_json_schema is not None or str(saved) == str(result):
+            if (
+                tool.output_json_schema is not None
+                or str(saved) == str(result)
+                or not context.tool_call
+            ):
                 return saved
             # The model must read an object's own text, which can leave out private fields.
             output = agents.ItemHelpers.tool_call_output_item(context.tool_call, result)["output"]
