@@ -29,8 +29,8 @@ export interface DeliveryOptions
  * Build the Delivery of a new event's first attempt. The handler gets a copy of `payload`, as JSON.
  * Steps need no server. Pass saved results as `steps`, and read those of a run from `delivery.event.steps`.
  *
- * In place of a payload, pass the output of `restante event show ID --json`, parsed or as text. That supplies the event
- * with its payload, steps and answers, and the options override those. Only text keeps large integers exact.
+ * In place of a payload, pass the output of `restante event show ID --json`, parsed, as text or as bytes. That supplies
+ * the event with its payload, steps and answers, and the options override those. Parsing it first rounds large integers.
  * @example
  * const delivery = makeDelivery({ order: 7 }, { answers: { review: "accept" } });
  * assert.equal(await runHandler(handle, delivery), "refunded");
@@ -38,7 +38,7 @@ export interface DeliveryOptions
  *   if a past event has lost its payload or is redacted.
  */
 export function makeDelivery<Payload extends object = any>(
-  payload?: Payload | string,
+  payload?: Payload | string | Uint8Array,
   options?: DeliveryOptions,
 ): Delivery<Payload>;
 

@@ -3,6 +3,7 @@ import { ConfigurationError } from "./errors.js";
 import { parseJson } from "./json.js";
 
 const FORMAT = "restante-event-1";
+const REMEDY = "Pass a payload as an object, or the whole output of `restante event show ID --json`, saved as UTF-8.";
 const OWN_KEYS = ["event_id", "payload", "steps", "answers", "step_log"];
 /** What a first attempt has in common with the past event. */
 const EVENT_FIELDS = [
@@ -16,8 +17,10 @@ const EVENT_FIELDS = [
  * @returns {Record<string, any> | null}
  */
 export function readPastEvent(value, fromStep) {
-  const given = typeof value === "string" ? tryParse(value) : value;
+  const isText = typeof value === "string" || value instanceof Uint8Array;
+  const given = isText ? parse(value) : value;
   if (given?.format !== FORMAT || !OWN_KEYS.every((key) => Object.hasOwn(given, key))) {
+    if (isText) throw new ConfigurationError(`The text is JSON, but not that of a past event. ${REMEDY}`);
     if (fromStep == null) return null;
     throw new ConfigurationError("fromStep needs the output of `restante event show ID --json`.");
   }
@@ -43,10 +46,11 @@ function findLaterWork(log, fromStep) {
   return log.slice(log.findIndex((entry) => (entry.kind === "step" ? entry.name : entry.step) === fromStep));
 }
 
-function tryParse(text) {
+function parse(text) {
   try {
-    return parseJson(text);
-  } catch {
-    return null;
+    const decoded = typeof text === "string" ? text : new TextDecoder("utf-8", { fatal: true }).decode(text);
+    return parseJson(decoded.replace(/^\ufeff/, ""));
+  } catch (error) {
+    throw new ConfigurationError(`The text is not valid JSON in UTF-8 (${error.message}). ${REMEDY}`);
   }
 }

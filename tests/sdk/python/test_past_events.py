@@ -55,6 +55,13 @@ assert.deepEqual([steps, answers], [{ 9: "read" }, {}]);
 assert.deepEqual(job, JSON.parse(text));
 
 assert.throws(() => makeDelivery(job, { fromStep: "typo" }), /"9", "research", "1", "send"/);
+for (const saved of [`\\ufeff${text}`, Buffer.from(`\\ufeff${text}`)]) {
+  assert.deepEqual(makeDelivery(saved).event.steps, makeDelivery(text).event.steps);
+}
+for (const damaged of [text.slice(0, -9), "", Buffer.from(`\\ufeff${text}`, "utf16le")]) {
+  assert.throws(() => makeDelivery(damaged, { fromStep: "1" }), /not valid JSON in UTF-8/);
+}
+assert.throws(() => makeDelivery('{"events": []}'), /not that of a past event/);
 assert.throws(() => makeDelivery({}, { fromStep: "1" }), /event show/);
 assert.throws(() => makeDelivery({ ...job, incomplete: "It was erased." }), /It was erased/);
 for (const payload of [{ ...job, format: "json" }, { format: job.format }]) {
@@ -144,6 +151,17 @@ def test_step_runs_anew_and_arguments_override_the_past(past: PastJob) -> None:
     assert run_handler(handler, delivery := make_delivery(job, from_step="research")) is None
     assert get_saved_steps(delivery) == {"9": "read"}
     assert job == json.loads(past.text)
+
+
+def test_saved_file_opens_or_its_error_names_the_cause(past: PastJob) -> None:
+    text = json.dumps(json.loads(past.text))
+    for saved in (f"\ufeff{text}", text.encode("utf-8-sig"), text.encode("utf-16")):
+        assert make_delivery(saved).event.steps == make_delivery(text).event.steps
+    for damaged in (text[:-9].encode(), b"", '"é"'.encode("cp1252")):
+        with pytest.raises(ValueError, match="not valid JSON"):
+            make_delivery(damaged, from_step="1")
+    with pytest.raises(ValueError, match="not that of a past event"):
+        make_delivery(b'{"events": []}')
 
 
 def test_wrong_input_is_refused_and_a_similar_payload_stays_one(past: PastJob) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 from restante_agent import _json
 
 _FORMAT = "restante-event-1"
+_REMEDY = "Pass a payload as a dict, or the whole output of `restante event show ID --json`."
 _OWN_KEYS = {"event_id", "payload", "steps", "answers", "step_log"}
 _EVENT_FIELDS = (
     *("event_id", "sequence_number", "project", "type", "title", "priority", "producer", "hops"),
@@ -31,15 +31,16 @@ def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
     """Return a past event without the work from `from_step` onward, or None for a payload.
 
     Raises:
-        ValueError: The event is incomplete, or has no such step.
+        ValueError: A text is no past event, or the event is incomplete or has no such step.
 
     """
-    if isinstance(given, str | bytes):
-        with suppress(ValueError):
-            given = _json.loads(given)
+    if is_text := isinstance(given, str | bytes):
+        given = _parse(given)
     if not (
         isinstance(given, Mapping) and given.get("format") == _FORMAT and given.keys() >= _OWN_KEYS
     ):
+        if is_text:
+            raise ValueError(f"The text is JSON, but not that of a past event. {_REMEDY}")
         if from_step is not None:
             raise ValueError("from_step needs the output of `restante event show ID --json`.")
         return None
@@ -52,6 +53,13 @@ def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
         {name: value for name, value in given["steps"].items() if ("step", name) not in dropped},
         {n: value for n, value in given["answers"].items() if ("question", n) not in dropped},
     )
+
+
+def _parse(text: str | bytes) -> object:
+    try:
+        return _json.loads(text.removeprefix("\ufeff") if isinstance(text, str) else text)
+    except ValueError as error:
+        raise ValueError(f"The text is not valid JSON in Unicode ({error}). {_REMEDY}") from None
 
 
 def _find_later_work(log: list[dict[str, Any]], from_step: str) -> set[tuple[str, str]]:
