@@ -123,6 +123,7 @@ async def test_namesake_does_not_let_a_marked_tool_run(order):
     assert ("bot:model:1" in job.steps, paid) == (True, [])
 
 
+@pytest.mark.quick
 @pytest.mark.anyio
 async def test_what_each_replay_would_repeat_is_refused():
     helper = build_agent(name="helper").as_tool("helper", "Helps.")
