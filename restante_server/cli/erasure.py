@@ -41,11 +41,13 @@ erasure_reason_option = base.reason_option(
 @erasure_reason_option
 @base.yes_option
 def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
-    """Permanently erase an event's content and its copies.
+    """Permanently erase an event's content, with its copies and its original.
 
     An event that is not final is cancelled, even if it is claimed. IDs, names and audit entries stay.
     """
-    base.confirm_in_terminal(f"Permanently erase the event {event_id!r}?", yes=yes)
+    base.confirm_in_terminal(
+        f"Permanently erase the event {event_id!r}, with its copies and its original?", yes=yes
+    )
 
     def work(session: Session, admin: AdminCaller) -> events.ErasedEvent:
         try:
@@ -55,7 +57,7 @@ def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
 
     erased = run_as_admin(tenant, work)
     lines = [f"Erased {erased.event_id}. Its status is {erased.status}."]
-    lines += [f"Erased its copy {copy}." for copy in erased.copies]
+    lines += [f"Also erased {copy}, which shares its content." for copy in erased.copies]
     print_result(asdict(erased), *lines)
 
 

@@ -61,7 +61,9 @@ def get_event(session: Session, admin: AdminCaller, event_id: str) -> EventDetai
     try:
         return inspect_event(session, admin, decode_id(Prefix.EVENT, event_id))
     except NotFound:
-        raise NotFound(f"No event in this tenant has the ID {event_id!r}.") from None
+        raise NotFound(
+            f"No event in this tenant has the ID {event_id!r}. Find it with `restante event list`."
+        ) from None
 
 
 def explain_missing_payload(session: Session, admin: AdminCaller, event: EventDetail) -> str:

@@ -117,10 +117,12 @@ def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
     def work(session: Session, admin: AdminCaller) -> tuple[Published, KeptWork]:
         original = event_details.get_event(session, admin, event_id)
         if original.status is not Status.COMPLETED:
-            raise ValidationFailed(
-                f"The event is {original.status}, and only a completed event can be sent again. "
-                "To retry a quarantined event with its steps, run `restante quarantine redrive`."
+            problem = (
+                f"The event is {original.status}, and only a completed event can be sent again."
             )
+            if original.status is Status.QUARANTINED:
+                problem += " To retry it with its steps, run `restante quarantine redrive`."
+            raise ValidationFailed(problem)
         if is_server_type(original.type):
             raise ValidationFailed(f"Only the server can send events of the type {original.type}.")
         if (payload := read_payload(session, admin, parse_id(Prefix.EVENT, event_id))) is None:

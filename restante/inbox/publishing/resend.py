@@ -158,7 +158,7 @@ def _find_step(saved: Sequence[StepRow], from_step: str) -> int:
     if (end := positions.get(from_step)) is None:
         names = ", ".join(map(repr, positions))
         raise _refuse(
-            f"needs a step of the event, and {from_step[:100]!r} is none. Use one of: {names}."
+            f"is {from_step[:100]!r}, but the event has no such step. Use one of: {names}."
         )
     return end
 
