@@ -30,6 +30,7 @@ from bench.scenarios import (
     callbacks,
     connected,
     idle,
+    jobs,
     month,
     noisy_neighbor,
     outbox_and_callback,
@@ -59,6 +60,7 @@ class Scenario(NamedTuple):
 SCENARIOS = {
     "worker": Scenario(worker.run, list(NAMES), ["nats", "rabbitmq", "pgqueuer"]),
     "alternatives": Scenario(alternatives.run, ["sqlite"], ["restate", "temporal"]),
+    "jobs": Scenario(jobs.run, list(NAMES), ["restate", "dbos"]),
     "outbox_and_callback": Scenario(outbox_and_callback.run, ["sqlite", "mariadb"]),
     "utilization": Scenario(utilization.run, ["sqlite", "mariadb"], ["nats", "rabbitmq"]),
     "replicas": Scenario(replicas.run, ["sqlite", "mariadb"]),

@@ -76,6 +76,8 @@ def build_files(results: Results) -> dict[Path, str]:
         "month": format_block(format_month, "month"),
         "conditions": _join_blocks(*map(format_conditions, _group_by_machine(results))),
     }
+    if "jobs" in results:  # Older result files do not have this scenario.
+        blocks["jobs"] = format_block(format_jobs, "jobs")
 
     def fill(match: re.Match[str]) -> str:
         start, name, end = match.groups()
@@ -161,6 +163,28 @@ def format_alternatives(results: Result) -> str:
         [[label, *map(format_cell, results["rows"])] for label, format_cell in cells.items()],
     )
     return _join_blocks(table, _format_notes(results["notes"]))
+
+
+def format_jobs(results: Result) -> str:
+    """Format the rate and the CPU time of steps in a backlog, and the time of one job alone."""
+    header = [
+        "System",
+        "Steps per second",
+        "One job alone",
+        "Worker CPU per step",
+        "Server and database CPU per step",
+    ]
+    rows = [
+        [
+            row["system"],
+            _format_rate(row),
+            format_ms(row["job_ms"]),
+            f"{row['cpu_us']['client']:,.0f} µs",
+            f"{row['cpu_us'].get('web', 0) + row['cpu_us']['database']:,.0f} µs",
+        ]
+        for row in results["rows"]
+    ]
+    return _join_blocks(_format_table(header, rows), _format_notes(results["notes"]))
 
 
 def format_steps(results: Sequence[Result]) -> str:

@@ -51,8 +51,9 @@ class Comparison:
         return Target(f"{scenario}: failed trials and missing peers", len(self.failures), 0)
 
     def describe(self) -> Result:
-        """Return the settings of all systems, and notes on anything that went wrong."""
+        """Return the settings of all systems, and notes on them and on any failures."""
         notes = [f"{peer.title} is not durable" for peer in self.peers if not peer.durable]
+        notes += [peer.note for peer in self.peers if peer.note]
         settings = {peer.title: peer.settings for peer in self.peers}
         return {"settings": settings, "notes": notes + self.failures}
 

@@ -60,7 +60,7 @@ def measure_latency(
                 burst = list(islice(events, size))
                 for system, publisher in publishers.items():
                     time.sleep(max(0, idle_at[system] - time.monotonic()))
-                    bursts[system].append([_time_event(publisher, logs[system], *e) for e in burst])
+                    bursts[system].append([time_event(publisher, logs[system], *e) for e in burst])
                     pause = IDLE_SECONDS + random.uniform(0, jitter_seconds)
                     idle_at[system] = time.monotonic() + pause
         return {system: own[1:] for system, own in bursts.items()}
@@ -81,7 +81,8 @@ def summarize_latency(bursts: Bursts) -> Result:
     return {"idle_ms": round(1000 * idle, 2), "steady_ms": round(1000 * steady, 2)}
 
 
-def _time_event(publisher: Publisher, log: HandlerLog, number: int, body: bytes) -> float:
+def time_event(publisher: Publisher, log: HandlerLog, number: int, body: bytes) -> float:
+    """Publish an event, and return the seconds until the log records the id `number`."""
     start = time.monotonic()
     publisher.publish([body])
     time.sleep(random.uniform(*PAUSE_SECONDS))

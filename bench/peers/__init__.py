@@ -28,6 +28,7 @@ PEERS = {
     "pgqueuer": "bench.peers.postgres:PGQueuer",
     "restate": "bench.peers.restate:Restate",
     "temporal": "bench.peers.temporal:Temporal",
+    "dbos": "bench.peers.dbos:DBOSPeer",
 }
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
 

@@ -75,6 +75,7 @@ class Peer:
         libraries: Python distributions whose versions appear in the report.
         durable: Whether the server's settings put an event on disk before a publish returns.
         settings: The version and durability settings, as the server reports them.
+        note: A sentence that the report shows below the peer's figures.
         messages_per_slot: The unacknowledged messages that a broker's remote worker may hold for
             each handler. With 1, it does not prefetch.
 
@@ -84,6 +85,7 @@ class Peer:
     libraries: tuple[str, ...] = ()
     durable = True
     settings = ""
+    note = ""
     messages_per_slot = 1
     process: Process
 
@@ -94,6 +96,10 @@ class Peer:
     def prepare_late_worker(self, _seconds: float) -> WorkerQueue:
         """Create an empty queue whose worker starts within the given number of seconds."""
         return self.prepare_worker()
+
+    def prepare_job_worker(self, _seconds: float) -> WorkerQueue:
+        """Create a queue like `prepare_late_worker`, whose worker runs the job of `harness.jobs`."""
+        raise NotImplementedError
 
     def prepare_remote_worker(
         self, workload: Workload, folder: Path

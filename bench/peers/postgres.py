@@ -30,11 +30,8 @@ TUNING = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")
 """Resources comparable to those of the other databases. All other settings are the defaults."""
 
 
-class PGQueuer(Peer):
-    """Runs PGQueuer's `QueueManager` with its default settings."""
-
-    title = "PGQueuer"
-    libraries = ("pgqueuer", "asyncpg")
+class PostgresPeer(Peer):
+    """A library whose only server is PostgreSQL."""
 
     def __init__(self, workspace: Workspace) -> None:
         server = workspace.stack.enter_context(postgres.running(TUNING, workspace.folder))
@@ -42,6 +39,19 @@ class PGQueuer(Peer):
         self._connection = workspace.stack.enter_context(psycopg.connect(self.url, autocommit=True))
         self.durable = self._query("SHOW fsync") == self._query("SHOW synchronous_commit") == "on"
         self.settings = f"PostgreSQL {self._query('SHOW server_version').split()[0]}"
+
+    def _query(self, statement: str) -> Any:
+        return self._connection.execute(statement).fetchone()[0]
+
+
+class PGQueuer(PostgresPeer):
+    """Runs PGQueuer's `QueueManager` with its default settings."""
+
+    title = "PGQueuer"
+    libraries = ("pgqueuer", "asyncpg")
+
+    def __init__(self, workspace: Workspace) -> None:
+        super().__init__(workspace)
         asyncio.run(self._install())
 
     async def _install(self) -> None:
@@ -71,9 +81,6 @@ class PGQueuer(Peer):
     def before_consume(self) -> None:
         """Analyze as autovacuum would. Otherwise the planner assumes that the table is empty."""
         self._connection.execute("ANALYZE pgqueuer")
-
-    def _query(self, statement: str) -> Any:
-        return self._connection.execute(statement).fetchone()[0]
 
 
 class PGQueuerClient:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
@@ -23,6 +23,7 @@ from bench.harness.clients import (
     new_key,
 )
 from bench.harness.databases import NAMES, read_settings
+from bench.harness.jobs import JOBS_AT_ONCE, STEPS, finish_job, run_step
 from bench.harness.network import start_proxy
 from bench.harness.servers import RestanteServer
 from bench.harness.workload import Workload
@@ -53,6 +54,10 @@ class RestantePeer(Peer):
 
     def prepare_worker(self) -> WorkerQueue:
         return self._build_queue(*self.app.create_agents(1))
+
+    def prepare_job_worker(self, _seconds: float) -> WorkerQueue:
+        (agent,) = self.app.create_agents(1)
+        return self._build_queue(agent)._replace(run_worker=partial(self._run_jobs, agent))
 
     @contextmanager
     def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
@@ -103,17 +108,30 @@ class RestantePeer(Peer):
         )
 
     def _run_worker(self, agent: Agent, handle: Handler) -> None:
-        self._run_agent(agent, self.app.served.url, handle)
+        self._run_agent(agent, self.app.served.url, partial(handle_with_result, handle))
+
+    def _run_jobs(self, agent: Agent, handle: Handler) -> None:
+        def run_job(delivery: restante_agent.Delivery) -> object:
+            job = delivery.event.payload
+            for number in range(STEPS):
+                delivery.step(f"step-{number}", partial(run_step, handle, job, number))
+            return finish_job(handle, job)
+
+        self._run_agent(agent, self.app.served.url, run_job, concurrency=JOBS_AT_ONCE)
 
     def run_workload(self, agent: Agent, url: str, workload: Workload, handle: Handler) -> None:
-        self._run_agent(
-            agent, url, partial(workload.run_handler, handle), concurrency=workload.slots
-        )
+        handler = partial(handle_with_result, partial(workload.run_handler, handle))
+        self._run_agent(agent, url, handler, concurrency=workload.slots)
 
-    def _run_agent(self, agent: Agent, url: str, handle: Handler, **options: Any) -> None:
+    def _run_agent(
+        self,
+        agent: Agent,
+        url: str,
+        handler: Callable[[restante_agent.Delivery], object],
+        **options: Any,
+    ) -> None:
         state_dir = self.app.folder / agent.id
         client = restante_agent.Client(url, agent.id, agent.client_secret, state_dir=state_dir)
-        handler = partial(handle_with_result, handle)
         restante_agent.Agent(client, handler, state_dir=state_dir, **options).run()
 
 

@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 from bench.harness.clients import Agent
+from bench.harness.jobs import JOBS_AT_ONCE, STEP_TEXT, STEPS
 from bench.harness.workload import Workload
 from bench.peers.base import Handler
 from bench.peers.restante_http import RestantePeer
@@ -18,10 +19,17 @@ SCRIPT = Path(__file__).with_suffix(".mjs")
 
 
 class JavaScriptPeer(RestantePeer):
-    """Replaces the Python worker for slow handlers."""
+    """Replaces the Python worker for slow handlers and for jobs."""
 
     def run_workload(self, agent: Agent, url: str, workload: Workload, handle: Handler) -> None:
-        options = {**workload._asdict(), "stateDir": str(self.app.folder / agent.id)}
+        self._run_script(agent, url, handle, **workload._asdict())
+
+    def _run_jobs(self, agent: Agent, handle: Handler) -> None:
+        url = self.app.served.url
+        self._run_script(agent, url, handle, slots=JOBS_AT_ONCE, steps=STEPS, text=STEP_TEXT)
+
+    def _run_script(self, agent: Agent, url: str, handle: Handler, **options: object) -> None:
+        options["stateDir"] = str(self.app.folder / agent.id)
         credentials = {
             "RESTANTE_URL": url,
             "RESTANTE_CLIENT_ID": agent.id,

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -15,6 +16,7 @@ import restate
 import uvloop
 
 from bench.harness.clients import HTTPConnection, build_result, new_key
+from bench.harness.jobs import JOBS_AT_ONCE, STEPS, finish_job, run_step
 from bench.harness.workers import start_process, wait_until
 from bench.peers.base import Handler, Peer, WorkerQueue, Workspace, new_queue_name
 from tests.support.ports import free_port, is_listening
@@ -24,6 +26,8 @@ from tests.support.programs.unavailable import run
 PACKAGE = Path(__file__).with_name("restate_server")
 PROGRAM = "node_modules/@restatedev/restate-server-linux-x64/bin/restate-server"
 JSON_HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
+
+AddHandler = Callable[[restate.Service, Handler], None]
 
 
 class Restate(Peer):
@@ -54,9 +58,15 @@ class Restate(Peer):
         return self.prepare_late_worker(0)
 
     def prepare_late_worker(self, seconds: float) -> WorkerQueue:
+        return self._prepare_service(_add_empty_handler, seconds)
+
+    def prepare_job_worker(self, seconds: float) -> WorkerQueue:
+        return self._prepare_service(_add_job_handler, seconds)
+
+    def _prepare_service(self, add_handler: AddHandler, seconds: float) -> WorkerQueue:
         """Delay all events until one moment. Calls to an absent service would fail and back off."""
         name, port = new_queue_name(), free_port()
-        serve = partial(_serve, name, port)
+        serve = partial(_serve, add_handler, name, port)
         with start_process(partial(serve, print), self._folder / "registration.log"):
             wait_until(partial(is_listening, port), "the service to listen")
             self._post_as_admin("/deployments", {"uri": f"http://127.0.0.1:{port}", "force": True})
@@ -107,12 +117,29 @@ def _install_server() -> Path:
     return npm.installed(PACKAGE, f"restate-{digest}") / PROGRAM
 
 
-def _serve(name: str, port: int, handle: Handler) -> None:
+def _serve(add_handler: AddHandler, name: str, port: int, handle: Handler) -> None:
     service = restate.Service(name)
+    add_handler(service, handle)
+    uvloop.run(restate.serve(restate.app([service]), host="127.0.0.1", port=port))
 
+
+def _add_empty_handler(service: restate.Service, handle: Handler) -> None:
     @service.handler()
     async def run_job(_context: restate.Context, payload: dict) -> dict:
         handle(payload)
         return build_result(payload)
 
-    uvloop.run(restate.serve(restate.app([service]), host="127.0.0.1", port=port))
+
+def _add_job_handler(service: restate.Service, handle: Handler) -> None:
+    slots = asyncio.Semaphore(JOBS_AT_ONCE)
+    options = restate.RunOptions(type_hint=dict)  # Otherwise the SDK inspects `step` on each call.
+
+    async def step(job: dict, number: int) -> dict:  # The SDK runs a plain function in a thread.
+        return run_step(handle, job, number)
+
+    @service.handler()
+    async def run_job(context: restate.Context, job: dict) -> dict:
+        async with slots:
+            for number in range(STEPS):
+                await context.run_typed(f"step-{number}", step, options, job, number)
+            return finish_job(handle, job)

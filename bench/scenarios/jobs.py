@@ -1,0 +1,102 @@
+"""Compare Restante with Restate and DBOS on jobs of 20 steps: a backlog, and one job alone."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from contextlib import ExitStack, closing
+from functools import partial
+from itertools import islice
+from statistics import median
+from typing import NamedTuple
+
+from bench import report
+from bench.harness.clients import generate_payloads
+from bench.harness.comparison import Comparison, summarize
+from bench.harness.jobs import IDS_PER_JOB, STEPS
+from bench.harness.latency import time_event
+from bench.harness.load import run_in_process
+from bench.harness.scenario import Context, Outcome
+from bench.harness.system import CPUMeter
+from bench.harness.workers import HandlerLog, check_drained, start_worker, wait_until
+from bench.peers import start_systems
+from bench.peers.base import Peer, WorkerQueue
+from bench.peers.restante_http import RestantePeer
+from bench.peers.restante_javascript import JavaScriptPeer
+
+SINGLE_JOBS = 5
+WORKER_START_SECONDS = 2.0
+SETTLE_SECONDS = 0.1
+"""The time that a system gets to complete a job whose handler has returned."""
+
+
+class Trial(NamedTuple):
+    """Steps per second and CPU microseconds per step in a backlog, and the times of single jobs."""
+
+    rate: float
+    cpu_us: dict[str, float]
+    job_seconds: list[float]
+
+
+def run(context: Context) -> Outcome:
+    trials = defaultdict(list)
+    measure = partial(run_trial, context, backlog=context.size(96, short=32))
+    with ExitStack() as stack:
+        systems, skipped = start_systems(context, stack)
+        peers = []
+        for peer in systems:
+            peers.append(peer)
+            if isinstance(peer, RestantePeer):
+                peers.append(JavaScriptPeer(peer.app))
+                peers[-1].title += ", JavaScript worker"
+                peer.title += ", Python worker"
+        comparison = Comparison(peers, skipped)
+        for number in range(context.args.rounds):
+            for peer, trial in comparison.run_round(number, measure):
+                trials[peer.title].append(trial)
+    rows = [
+        {
+            "system": system,
+            **summarize(own),
+            "job_ms": round(1000 * median(each for trial in own for each in trial.job_seconds), 2),
+        }
+        for system, own in trials.items()
+    ]
+    results = {**comparison.describe(), "rows": rows}
+    print("", report.format_jobs(results), sep="\n\n")
+    return Outcome(results, [comparison.check("jobs")])
+
+
+def run_trial(context: Context, peer: Peer, backlog: int) -> Trial:
+    """Let a new worker run a backlog of jobs, and then single jobs.
+
+    Raises:
+        RuntimeError: A step did not run exactly once, or a job was not completed.
+
+    """
+    context.wait_for_idle_cpu()
+    queue = peer.prepare_job_worker(WORKER_START_SECONDS)
+    queue.fill(backlog)
+    peer.before_consume()
+    log, steps = HandlerLog((backlog + SINGLE_JOBS) * IDS_PER_JOB), backlog * STEPS
+    with start_worker(queue, log, context.folder / "worker.log") as pid:
+        wait_until(log.has_any, "the worker to start")
+        meter = CPUMeter({"client": [pid], **peer.server_pids()})
+        wait_until(lambda: log.has_first(backlog * IDS_PER_JOB), "the worker to run the backlog")
+        time.sleep(SETTLE_SECONDS)
+        cpu_us = {name: 1e6 * cpu / steps for name, cpu in meter.read().items()}
+        seconds = max(log.called_at) - min(filter(None, log.called_at))
+        job_seconds = run_in_process(partial(_time_single_jobs, queue, log, backlog))
+        wait_until(lambda: not queue.count_unacked(), "the jobs to be completed")
+    check_drained(queue, log)
+    return Trial(steps / seconds, cpu_us, job_seconds)
+
+
+def _time_single_jobs(queue: WorkerQueue, log: HandlerLog, first: int) -> list[float]:
+    """Return the seconds from the start of each job's publish until its last step has returned."""
+    seconds = []
+    with closing(queue.open_publisher()) as publisher:
+        for job, body in islice(enumerate(generate_payloads(0)), first, first + SINGLE_JOBS):
+            time.sleep(SETTLE_SECONDS)
+            seconds.append(time_event(publisher, log, job * IDS_PER_JOB + STEPS, body))
+    return seconds
