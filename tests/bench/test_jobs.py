@@ -14,7 +14,7 @@ from bench.harness.workers import wait_until
 from bench.peers.base import Handler, WorkerQueue
 from bench.report import format_jobs
 from bench.scenarios.jobs import SINGLE_JOBS, Trial, run_trial
-from tests.bench.test_alternatives import MemoryPeer
+from tests.bench.memory_peer import MemoryPeer
 
 BACKLOG = 3
 
