@@ -13,7 +13,7 @@ from typing import NamedTuple
 from bench import report
 from bench.harness.clients import generate_payloads
 from bench.harness.comparison import Comparison, summarize
-from bench.harness.jobs import IDS_PER_JOB, STEPS
+from bench.harness.jobs import IDS_PER_JOB, JOBS_AT_ONCE, STEPS
 from bench.harness.latency import time_event
 from bench.harness.load import run_in_process
 from bench.harness.scenario import Context, Outcome
@@ -24,6 +24,8 @@ from bench.peers.base import Peer, WorkerQueue
 from bench.peers.restante_http import RestantePeer
 from bench.peers.restante_javascript import JavaScriptPeer
 
+BACKLOG_SECONDS = 2.0
+MIN_BACKLOG, MAX_BACKLOG = 48, 320
 SINGLE_JOBS = 5
 WORKER_START_SECONDS = 2.0
 SETTLE_SECONDS = 0.1
@@ -39,8 +41,14 @@ class Trial(NamedTuple):
 
 
 def run(context: Context) -> Outcome:
-    trials = defaultdict(list)
-    measure = partial(run_trial, context, backlog=context.size(96, short=32))
+    trials: dict[str, list[Trial]] = defaultdict(list)
+
+    def measure(peer: Peer) -> Trial:
+        """Run a trial whose backlog lasts for about BACKLOG_SECONDS at the peer's previous rate."""
+        rate = trials[peer.title][-1].rate if peer.title in trials else 0
+        backlog = JOBS_AT_ONCE * round(rate * BACKLOG_SECONDS / STEPS / JOBS_AT_ONCE)
+        return run_trial(context, peer, max(MIN_BACKLOG, min(MAX_BACKLOG, backlog)))
+
     with ExitStack() as stack:
         systems, skipped = start_systems(context, stack)
         peers = []
