@@ -8,6 +8,7 @@ import { Delivery } from "./leases.js";
 import { checkNames, omitUndefined, toFields } from "./options.js";
 import { FIRST_WAIT_SECONDS } from "./outage.js";
 import * as settle from "./settle.js";
+import { sendAlone } from "./step_batches.js";
 import { sendStep } from "./step_store.js";
 import { retryDelay, systemClock } from "./timing.js";
 import { TimestampError, VerificationError, Verifier } from "./verifier.js";
@@ -245,7 +246,7 @@ class CallbackStepStore {
     while (!delivery.handlerRun.isClosed) {
       const client = limitWaits(this.#getClient(), delivery);
       try {
-        await sendStep(client, delivery, step);
+        await sendStep((save) => sendAlone(client, save), delivery, step);
         return true;
       } catch (error) {
         if (errors.isContentError(error)) throw error;

@@ -28,7 +28,7 @@ const MAX_QUEUE_SECONDS = 0.07;
  * A batch and its claim fit into 64 KiB, the lowest body limit that a server can have. An item has more than 70 bytes,
  * so a batch also stays below the limit of 1,000 items.
  */
-const MAX_BATCH_BYTES = 56 * 1024;
+export const MAX_BATCH_BYTES = 56 * 1024;
 const MAX_RETRY_SECONDS = 5;
 const MAX_RELEASE_SECONDS = 300;
 /** After this many releases, a version conflict uses an attempt, because the version may be wrong. */

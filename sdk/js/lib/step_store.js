@@ -1,25 +1,26 @@
 /** Sending a step's result to the server. This file has the StepStore of a worker, and receiver.js has that of a callback. */
 import * as errors from "./errors.js";
 import { isTemporary } from "./settle.js";
+import { StepBatcher } from "./step_batches.js";
 import { retryDelay } from "./timing.js";
 
 /**
  * @import { Worker } from "./agent.js"
  * @import { Delivery } from "./leases.js"
- * @import { Client, FinishedStep, StepStore } from "./types.js"
+ * @import { FinishedStep, StepStore } from "./types.js"
  */
 
 const MAX_RETRY_SECONDS = 5;
 
 /**
- * Send a step in its own request, so that it cannot delay or fail a renewal. The lease's end stays as it is.
- * @param {Client} client
+ * Save a step, and apply the response. It never shares a request with a renewal, so it cannot delay or fail one.
+ * @param {StepBatcher["send"]} send
  * @param {Delivery} delivery
  * @param {FinishedStep} step
  */
-export async function sendStep(client, delivery, step) {
+export async function sendStep(send, delivery, step) {
   const { event, generation, run } = delivery;
-  const response = await client.renew(event.event_id, generation, { step, run });
+  const response = await send({ eventId: event.event_id, claimGeneration: generation, step, run });
   // The server forgives earlier failures after a step.
   event.attempts = response.attempts ?? event.attempts;
   event.max_attempts = response.max_attempts ?? event.max_attempts;
@@ -32,12 +33,12 @@ export async function sendStep(client, delivery, step) {
  */
 export class WorkerStepStore {
   #worker;
-  #client;
+  #batcher;
 
   /** @param {Worker} worker */
   constructor(worker) {
     this.#worker = worker;
-    this.#client = worker.client.withOptions({ maxRetries: 0 });
+    this.#batcher = new StepBatcher(worker.client.withOptions({ maxRetries: 0 }), worker.clock);
     this.log = worker.log;
     this.clock = worker.clock;
   }
@@ -64,7 +65,7 @@ export class WorkerStepStore {
       const hasChanged = () => delivery.generation !== generation || this.#isOver(delivery);
       let retryAfter = null;
       try {
-        await sendStep(this.#client, delivery, step);
+        await sendStep((save) => this.#batcher.send(save), delivery, step);
         worker.leases.recordServerReached();
         return true;
       } catch (error) {

@@ -199,9 +199,8 @@ class Settler:
             return
         with self._state.changed:
             if isinstance(error, actions.RETRIED_ERRORS) and not is_refused_batch(error):
-                # One settlement may be the cause of an internal error. It must not block the rest.
-                is_internal = isinstance(error, errors.ApiError) and error.status == 500
-                self._retry(batch, delay=self._record_failure(batch, error), alone=is_internal)
+                delay = self._record_failure(batch, error)
+                self._retry(batch, delay=delay, alone=is_internal_error(error))
             else:
                 self._retry(batch, delay=0.0, alone=isinstance(error, errors.RestanteError))
 
@@ -338,6 +337,11 @@ def is_refused_batch(error: BaseException) -> bool:
     return isinstance(error, errors.CONTENT_ERRORS) or (
         isinstance(error, errors.IntermediaryError) and error.status == 413
     )
+
+
+def is_internal_error(error: BaseException) -> bool:
+    """Return whether the server has failed. One item may be the cause, and must not block the rest."""
+    return isinstance(error, errors.ApiError) and error.status == 500
 
 
 def _fill_batch(items: Sequence[Finished]) -> list[Finished]:

@@ -1,4 +1,4 @@
-"""Save a worker's steps. Each gets a request of its own, so it cannot delay any renewal."""
+"""Save a worker's steps. They never share a request with a renewal, so they cannot delay one."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import choose_retry_delay
 from restante_agent.worker.state import WorkerState
+from restante_agent.worker.step_batches import StepBatcher
 from restante_agent.worker.steps import Job, StepStore
 
 
@@ -29,7 +30,7 @@ class StepSaver(StepStore):
         *,
         lease_seconds: int,
     ) -> None:
-        self._client = client.with_options(max_retries=0)
+        self._batcher = StepBatcher(client.with_options(max_retries=0))
         self._state, self._renewer, self._lease_seconds = state, renewer, lease_seconds
         self._start, self._call_from_anywhere = start, call_from_anywhere
 
@@ -71,7 +72,7 @@ class StepSaver(StepStore):
         state, event_id, generation = self._state, delivery.event.event_id, delivery.generation
         run = delivery.unsent_run
         try:
-            renewed = await self._client.renew(event_id, generation, step=step, run=run)
+            renewed = await self._batcher.send(event_id, generation, step, run)
         except errors.CONTENT_ERRORS:
             raise
         except errors.RestanteError as error:
