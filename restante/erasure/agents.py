@@ -180,9 +180,6 @@ def _erase_received_events(batch: _Batch, after: str) -> str | None:
     events = _list_events(batch.session, batch.agent_id, after, batch.limit)
     event_ids = [event_id for _, event_id in events]
     erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
-    for event_id in event_ids:  # A later step deletes all of this inbox's ordering keys.
-        statement = update(InboxEvent).where(InboxEvent.event_id == event_id)
-        batch.session.execute(statement.values(key_hash=None))
     batch.erased = len(events)
     return events[-1][0] if events else None
 

@@ -181,13 +181,8 @@ def _follow(
 
 
 def _load(session: Session, event_ids: Collection[bytes]) -> dict[bytes, LocatedEvent[StoredRow]]:
-    events = {}
-    for event_id in sorted(event_ids):
-        try:
-            events[event_id] = lookup.get_event(session, event_id, StoredRow)
-        except NotFound:
-            continue  # It has left the archive.
-    return events
+    """Return those of the events that have not left the archive."""
+    return lookup.load_events(session, sorted(event_ids), StoredRow)
 
 
 def _lock(session: Session, copies: Copies) -> None:

@@ -6,12 +6,11 @@ to copy. An erased event keeps its row, which lets a repeated publish or ack fin
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import orjson
-from sqlalchemy import case, delete, func, or_, select, update
+from sqlalchemy import delete, update
 from sqlalchemy.orm import Session
 
 from restante.a2a.errors import TaskNotFound
@@ -21,9 +20,16 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.coordination.assignments import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
+from restante.erasure.content import (
+    ERASED,
+    delete_rows,
+    erase_amendments,
+    erase_content,
+    erase_envelope,
+)
 from restante.erasure.copies import lock_copies
-from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, lapses, lookup, steps, timeline
+from restante.ids import Prefix, encode_id
+from restante.inbox.events import failures, lapses, lookup, rows, timeline
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
@@ -31,29 +37,17 @@ from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.state import locks, ordering, reports, saved_questions, transitions
 from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status, Trigger, effective_state
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
-from restante.models.bulk import BulkJob, BulkJobItem
-from restante.models.callbacks import CallbackResponse
 from restante.models.coordination import Assignment, AssignmentState
 from restante.models.inbox import (
-    ArchivedEvent,
-    EventContent,
-    EventCorrelation,
     EventFailure,
-    EventHistory,
-    EventRun,
     Inbox,
     InboxEvent,
     InboxOutage,
-    KeptPayload,
-    ScheduledEvent,
 )
-from restante.models.members import FormDraft
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-
-ERASED = "erased"
-"""The reason of a cancellation, in place of the text that a person gave."""
+from restante.storage.statements import BulkUpdate
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,8 +111,8 @@ def erase(
     for notice in copies.notices.values():
         _erase_from_notice(session, notice)
     erased = sorted(copies.events)
-    for event_id in erased:
-        _erase_event(session, tenant_id, copies.events[event_id], actor)
+    if erased:
+        _erase_events(session, tenant_id, [copies.events[id_] for id_ in erased], actor)
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
         statement = update(Inbox).where(Inbox.recipient_id == recipient_id)
         session.execute(statement.values(erasures=Inbox.erasures + 1))
@@ -128,31 +122,35 @@ def erase(
     return erased
 
 
-def _erase_event(
-    session: Session, tenant_id: bytes, event: LocatedEvent[StoredRow], actor: str
+def _erase_events(
+    session: Session, tenant_id: bytes, events: Sequence[LocatedEvent[StoredRow]], actor: str
 ) -> None:
-    event_id = event.event_id
-    _erase_content(session, event, payload=None)
-    saved_questions.erase_question(session, event)
-    session.execute(delete(Answer).where(Answer.event_id == event_id))
-    if event.state not in FINAL_STATES:
-        locked = locks.lock_by_id(session, [event_id])
-        transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
-    if event.table == "agent_inbox":
-        keys = ordering.lock_keys(session, ordering.key_ids([event.row]))
-        transitions.release_keys(session, [event.row], keys)
-        # The ordering key keeps its counters, but nothing links it to this event any more.
-        unlink = update(InboxEvent).values(payload_bytes=0, key_hash=None)
-        session.execute(
-            unlink.filter_by(recipient_id=event.recipient_id, sequence_number=event.sequence_number)
-        )
-    lapses.delete_lapses(session, [event_id])
-    session.execute(delete(EventFailure).where(EventFailure.event_id == event_id))
-    _erase_amendments(session, tenant_id, event_id)
-    if not timeline.is_erased(session, event_id):
-        generation = event.row.claim_generation
-        entry = TimelineEntry(event_id, TimelineKind.ERASED, generation, actor=actor)
-        timeline.add_entries(session, [entry], database_now(session))
+    ids = [event.event_id for event in events]
+    erase_content(session, events)
+    delete_rows(session, Answer, ids)
+    for event in events:
+        saved_questions.erase_question(session, event)
+        if event.state not in FINAL_STATES:
+            locked = locks.lock_by_id(session, [event.event_id])
+            transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
+    in_inbox = [event.row for event in events if event.table == "agent_inbox"]
+    keys = ordering.lock_keys(session, ordering.key_ids(in_inbox))
+    transitions.release_keys(session, in_inbox, keys)
+    # The ordering key keeps its counters, but nothing links it to this event any more.
+    _UNLINK.defer(session, [(rows.primary_key(row), (0,)) for row in in_inbox])
+    lapses.delete_lapses(session, ids)
+    delete_rows(session, EventFailure, ids)
+    erase_amendments(session, tenant_id, ids)
+    erased_before = timeline.list_erased(session, ids)
+    entries = [
+        TimelineEntry(event.event_id, TimelineKind.ERASED, event.row.claim_generation, actor=actor)
+        for event in events
+        if event.event_id not in erased_before
+    ]
+    timeline.add_entries(session, entries, database_now(session))
+
+
+_UNLINK = BulkUpdate(InboxEvent, "payload_bytes", key_hash=None)
 
 
 def _erase_from_notice(session: Session, notice: LocatedEvent[StoredRow]) -> None:
@@ -165,7 +163,7 @@ def _erase_from_notice(session: Session, notice: LocatedEvent[StoredRow]) -> Non
     if notice.table == "agent_inbox":  # Its handler can still save new steps.
         key = {"recipient_id": notice.recipient_id, "sequence_number": notice.sequence_number}
         session.execute(update(InboxEvent).filter_by(**key).values(steps=0, step_bytes=0))
-    _erase_content(session, notice, payload=payload)
+    erase_content(session, [notice], payload=payload)
     signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
     session.execute(
         update(EventFailure)
@@ -177,71 +175,6 @@ def _erase_from_notice(session: Session, notice: LocatedEvent[StoredRow]) -> Non
 
 
 _ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
-_QUESTION_ID = case((EventHistory.kind == TimelineKind.ASKED, EventHistory.reason))
-
-
-def _erase_content(
-    session: Session, event: LocatedEvent[StoredRow], *, payload: bytes | None
-) -> None:
-    """Replace an event's payload, and delete the other text that clients have stored with it."""
-    event_id = event.event_id
-    values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
-    if event.table == "scheduled_event":
-        values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
-        statement = update(ScheduledEvent).where(ScheduledEvent.event_id == event_id)
-    else:
-        values |= dict.fromkeys(("result", "progress"))
-        statement = (
-            update(ArchivedEvent).where(ArchivedEvent.event_id == event_id)
-            if event.table == "archived_event"
-            else update(EventContent).where(
-                EventContent.recipient_id == event.recipient_id,
-                EventContent.sequence_number == event.sequence_number,
-            )
-        )
-    session.execute(statement.values(values))
-    steps.erase_steps(session, event_id)
-    for model in (KeptPayload, EventRun, CallbackResponse, EventCorrelation):
-        session.execute(delete(model).filter_by(event_id=event_id))
-    session.execute(
-        update(EventHistory)
-        .where(EventHistory.event_id == event_id, EventHistory.reason.is_distinct_from(ERASED))
-        .values(reason=_QUESTION_ID, consumer=None)
-    )
-    session.execute(update(EventHistory).filter_by(event_id=event_id).values(reference=None))
-
-
-def _erase_envelope(stored: bytes) -> bytes:
-    """Return an envelope without the values that its producer chose, except for names and ids."""
-    envelope = orjson.loads(stored)
-    envelope.pop("title", None)
-    if decode_id(Prefix.EVENT, envelope["causation_id"] or "") is None:
-        envelope["causation_id"] = None
-    return orjson.dumps(envelope | dict.fromkeys(("correlation_id", "ordering_key", "traceparent")))
-
-
-def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> None:
-    """Delete the edited payloads of an event from unfinished jobs and console forms."""
-    in_job = select(BulkJobItem.job_id).where(
-        BulkJobItem.job_id == BulkJob.job_id, BulkJobItem.event_id == event_id
-    )
-    jobs = select(BulkJob.job_id).where(
-        BulkJob.tenant_id == tenant_id,
-        BulkJob.amended_payload.is_not(None),
-        # An amend job has one event. Once that is processed, the job needs no payload.
-        or_(in_job.exists(), BulkJob.done + BulkJob.skipped > 0),
-    )
-    for job_id in session.scalars(jobs).all():
-        session.execute(update(BulkJob).filter_by(job_id=job_id).values(amended_payload=None))
-    public_id = encode_id(Prefix.EVENT, event_id)
-    drafts = select(FormDraft.draft_id).where(
-        or_(
-            func.instr(FormDraft.action, public_id) > 0,
-            func.instr(FormDraft.fields, public_id.encode()) > 0,
-        )
-    )
-    for draft_id in session.scalars(drafts).all():
-        session.execute(delete(FormDraft).where(FormDraft.draft_id == draft_id))
 
 
 def _erase_assignment(session: Session, assignment_id: bytes) -> None:
@@ -253,7 +186,7 @@ def _erase_assignment(session: Session, assignment_id: bytes) -> None:
         update(Assignment)
         .where(Assignment.assignment_id == assignment_id)
         .values(
-            envelope=_erase_envelope(row.envelope),
+            envelope=erase_envelope(row.envelope),
             payload=b"",
             result=None,
             reason=row.reason and ERASED,

@@ -7,11 +7,12 @@ it. This is the only code that deletes quarantined events.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import RowMapping, Table, and_, delete, or_, select
+from sqlalchemy import RowMapping, Table, delete, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
@@ -24,14 +25,14 @@ from restante.models.accounts import Tenant, TenantStatus
 from restante.models.audit import AuditChain, AuditEntry
 from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
 from restante.models.policies import POLICIES
-from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
+from restante.operations.tenant_rows import Link, list_paths, scan, walk
 from restante.storage.loading import change_rows
+from restante.storage.statements import BulkDelete
 from restante.storage.transaction import MAX_ATTEMPTS, Database
 
 ProgressReporter = Callable[[Table, int], None]
 """Receives a table and the number of its rows that were just deleted."""
 
-_KEYS_PER_DELETE = 50
 _DELETED_FIRST = (
     LeaseEntry.__table__,
     TimerEntry.__table__,
@@ -90,7 +91,10 @@ def _delete_batch(
     database: Database, table: Table, rows: Sequence[RowMapping], report: ProgressReporter
 ) -> None:
     _delete_children(database, table, rows, report)
-    run_batch(database, partial(_delete_rows, table=table, rows=rows))
+    started_at = time.monotonic()
+    database.run(partial(_delete_rows, table=table, rows=rows))
+    if database.engine.dialect.name == "sqlite":  # It has one writer, so the server needs its turn.
+        time.sleep(min(time.monotonic() - started_at, 0.1))
     report(table, len(rows))
     # These ids are the last way to find a child that was added in the meantime.
     _delete_children(database, table, rows, report)
@@ -110,9 +114,8 @@ def _delete_children(
 
 
 def _delete_rows(session: Session, table: Table, rows: Sequence[RowMapping]) -> None:
-    keys = [and_(*(column == row[column] for column in table.primary_key)) for row in rows]
-    for start in range(0, len(keys), _KEYS_PER_DELETE):
-        session.execute(delete(table).where(or_(*keys[start : start + _KEYS_PER_DELETE])))
+    keys = [tuple(row[column] for column in table.primary_key) for row in rows]
+    BulkDelete(table).defer(session, keys)
 
 
 def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) -> bool:

@@ -6,11 +6,10 @@ batch continues from the key of the previous one, so its cost does not grow with
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import (
     Column,
@@ -28,7 +27,6 @@ from restante.models.accounts import Tenant
 from restante.models.policies import POLICIES, Owner
 from restante.storage.transaction import Database
 
-T = TypeVar("T")
 Key = Sequence[Any]
 BATCH_SIZE = 200
 
@@ -61,15 +59,6 @@ def list_paths(table: Table) -> list[Path]:
     ]
 
 
-def run_batch(database: Database, work: Callable[[Session], T]) -> T:
-    """Run one of many transactions. SQLite has one writer, so the server gets half of the time."""
-    started_at = time.monotonic()
-    result = database.run(work)
-    if database.engine.dialect.name == "sqlite":
-        time.sleep(min(time.monotonic() - started_at, 0.1))
-    return result
-
-
 def walk(
     database: Database, path: Path, tenant_id: bytes, columns: Sequence[Column[Any]]
 ) -> Iterator[Sequence[RowMapping]]:
@@ -94,7 +83,7 @@ def scan(
     values = sorted(encode_id(prefix, each) if prefix else each for each in owner_ids)
     read = partial(_read_batch, link=link, values=values, columns=columns)
     after: Key = ()
-    while rows := run_batch(database, partial(read, after=after)):
+    while rows := database.read(partial(read, after=after)):
         yield rows
         if len(rows) < BATCH_SIZE:
             return

@@ -15,7 +15,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, delete, func, select
+from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_STEP_BYTES, MAX_STEPS
@@ -179,11 +179,6 @@ def drop_results(session: Session, event_ids: Collection[bytes]) -> None:
     if event_ids:
         keys = _NOT_KEPT.rows(session, {"events": sorted(event_ids)})
         _DROP.defer(session, [(key, ()) for key in sorted(keys)])
-
-
-def erase_steps(session: Session, event_id: bytes) -> None:
-    """Delete an event's steps and questions with their names."""
-    session.execute(delete(EventStep).filter_by(event_id=event_id))
 
 
 def fit_batch(session: Session, event_ids: Sequence[bytes]) -> list[bytes]:

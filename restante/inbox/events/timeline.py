@@ -109,8 +109,13 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
 
 def is_erased(session: Session, event_id: bytes) -> bool:
     """Return whether an event was erased. Nothing is added to its timeline after that."""
-    query = select(EventHistory.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
-    return session.execute(query).first() is not None
+    return bool(list_erased(session, [event_id]))
+
+
+def list_erased(session: Session, event_ids: Sequence[bytes]) -> set[bytes]:
+    """Return those of the events that were erased."""
+    query = select(EventHistory.event_id).filter_by(kind=TimelineKind.ERASED)
+    return set(session.scalars(query.where(EventHistory.event_id.in_(event_ids))))
 
 
 def count_outages(session: Session, event_id: bytes, *, reason: str | None = None) -> int:
