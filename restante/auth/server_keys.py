@@ -15,16 +15,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import (
-    ColumnElement,
-    Row,
-    bindparam,
-    or_,
-    select,
-)
+from sqlalchemy import ColumnElement, bindparam, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
@@ -40,6 +34,7 @@ from restante.models.auth import Audience, KeyPurpose, ServerKey
 from restante.models.database import DatabaseEpoch
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now, to_unix_time
+from restante.storage.statements import CompiledStatement
 
 PUBLICATION_DELAY = timedelta(seconds=330)
 """How long a key is published before it signs: the key set's 300 s cache lifetime plus a margin."""
@@ -67,7 +62,7 @@ class ServerKeys:
             row = self._find_active_row(session, now)
         if row is None:
             return self.create(session, now)
-        return row.kid, self.decrypt_private_key(row.kid, row.private_encrypted)
+        return row.kid, self.decrypt_private_key(*row)
 
     def decrypt_private_key(self, kid: str, encrypted: bytes) -> OKPKey:
         """Return a private key, and cache it. Raises DecryptionFailed."""
@@ -115,8 +110,8 @@ class ServerKeys:
             key.verifies_until = key.signs_until + VERIFY_GRACE
         session.flush()
 
-    def _find_active_row(self, session: Session, now: datetime) -> Row[str, bytes] | None:
-        return session.execute(_ACTIVE_KEY, {"purpose": self.purpose.value, "now": now}).first()
+    def _find_active_row(self, session: Session, now: datetime) -> _KeyRow | None:
+        return _ACTIVE_KEY.first(session, {"purpose": self.purpose.value, "now": now})
 
 
 def encryption_purpose(purpose: str) -> str:
@@ -131,7 +126,7 @@ def find_token_secret_key(session: Session, secret_keys: Sequence[str]) -> str |
         DecryptionFailed: None of `secret_keys` decrypts it.
     """
     values = {"purpose": KeyPurpose.TOKEN.value, "now": database_now(session)}
-    if (row := session.execute(_ACTIVE_KEY, values).first()) is None:
+    if (row := _ACTIVE_KEY.first(session, values)) is None:
         return None
     for secret_key in secret_keys:
         encryptor = Encryptor([secret_key], encryption_purpose(KeyPurpose.TOKEN))
@@ -161,7 +156,12 @@ def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> Colu
     return or_(column.is_(None), column > now)
 
 
-_ACTIVE_KEY = (
+class _KeyRow(NamedTuple):
+    kid: str
+    private_encrypted: bytes
+
+
+_ACTIVE_KEY = CompiledStatement(
     select(ServerKey.kid, ServerKey.private_encrypted)
     .where(
         ServerKey.purpose == bindparam("purpose"),
@@ -169,7 +169,8 @@ _ACTIVE_KEY = (
         _null_or_after(ServerKey.verifies_until, bindparam("now")),
     )
     .order_by(ServerKey.created_at, ServerKey.kid)
-    .limit(1)
+    .limit(1),
+    _KeyRow,
 )
 
 

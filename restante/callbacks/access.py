@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
@@ -15,6 +15,7 @@ from restante.models.callbacks import Callback, CallbackMode
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
 from restante.permissions.token_scopes import expand_grants
+from restante.storage.statements import CompiledStatement
 
 _DELIVERY_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
 
@@ -42,11 +43,11 @@ def load_active_agents(session: Session, agent_ids: Collection[bytes]) -> dict[b
         return {}
     values = {"ids": sorted(agent_ids)}
     grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
-    for row in session.execute(_GRANTS, values):
-        scope = parse_scope(row.scope)
+    for agent_id, text in _GRANTS.rows(session, values):
+        scope = parse_scope(text)
         if isinstance(scope, ProjectScope) and scope.action in _DELIVERY_ACTIONS:
-            grants[row.principal_id].add(scope)
-    rows = session.execute(_ACTIVE_AGENTS, values).all()
+            grants[agent_id].add(scope)
+    rows = _ACTIVE_AGENTS.rows(session, values)
     projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
     return {
         row.principal_id: Principal(
@@ -63,14 +64,21 @@ def load_active_agents(session: Session, agent_ids: Collection[bytes]) -> dict[b
     }
 
 
+class _AgentRow(NamedTuple):
+    principal_id: bytes
+    tenant_id: bytes
+    name: str
+    default_project: str | None
+    answered_by_people: int
+
+
 _IDS: Any = bindparam("ids", expanding=True)
-_GRANTS = select(GrantedScope.principal_id, GrantedScope.scope).where(
-    GrantedScope.principal_id.in_(_IDS)
+_GRANTS = CompiledStatement(
+    select(GrantedScope.principal_id, GrantedScope.scope).where(GrantedScope.principal_id.in_(_IDS))
 )
-_ACTIVE_AGENTS = select(
-    Client.principal_id,
-    Client.tenant_id,
-    Client.name,
-    Client.default_project,
-    Client.answered_by_people,
-).where(Client.principal_id.in_(_IDS), Client.status == "active")
+_ACTIVE_AGENTS = CompiledStatement(
+    select(*Client.__table__.c[_AgentRow._fields]).where(
+        Client.principal_id.in_(_IDS), Client.status == "active"
+    ),
+    _AgentRow,
+)

@@ -25,6 +25,7 @@ from restante.ids import Prefix, encode_id, new_id, parse_id
 from restante.models.callbacks import Callback, CallbackSecret
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
+from restante.storage.statements import CompiledStatement
 
 PREFIX = "whsec_"
 MIN_SECRET_BYTES = 32
@@ -113,7 +114,7 @@ class CallbackSecrets:
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
-        rows = session.execute(_LIVE, {"callback": callback_id, "now": now})
+        rows = _LIVE.rows(session, {"callback": callback_id, "now": now})
         decrypt = self._encryptor.decrypt
         return [decrypt(encrypted, encryption_context(id_)).decode() for id_, encrypted in rows]
 
@@ -178,7 +179,7 @@ def rotate_secret(
     return secret, now + ROTATION_OVERLAP
 
 
-_LIVE = (
+_LIVE = CompiledStatement(
     select(CallbackSecret.secret_id, CallbackSecret.secret_encrypted)
     .where(CallbackSecret.callback_id == bindparam("callback"))
     .where(CallbackSecret.signs_until.is_(None) | (CallbackSecret.signs_until > bindparam("now")))

@@ -18,7 +18,7 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import KW_ONLY, asdict, dataclass
+from dataclasses import KW_ONLY, dataclass
 from itertools import islice
 
 import h11
@@ -352,7 +352,10 @@ class Egress:
         else:
             connection.close()
         return EgressResponse(
-            **asdict(response),
+            response.status,
+            response.headers,
+            response.body,
+            response.truncated,
             address=opened.address,
             certificate=connection.certificate,
             seconds=self.clock() - started_at,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
 
 import idna
@@ -185,6 +186,7 @@ def is_local_address(address: Address) -> bool:
     return inner.is_loopback or inner.is_unspecified
 
 
+@lru_cache(maxsize=512)  # Each delivery of a callback needs its URL.
 def parse_url(text: str) -> Target:
     """Parse an absolute http or https URL. Raise EgressRefused for the first problem found."""
     if len(text) > MAX_URL_LENGTH:

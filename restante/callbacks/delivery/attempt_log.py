@@ -16,12 +16,14 @@ from restante.ids import new_id
 from restante.inbox.events.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.models.callbacks import Callback, CallbackAttempt, DeliveryOutcome
-from restante.storage.loading import insert_many
+from restante.storage.statements import BulkInsert
 
 _STORED_HEADERS = frozenset(
     {"Content-Type", "Restante-Timeout", "Signature-Input", "webhook-id", "webhook-timestamp"}
 )
 """The other headers are signatures or credentials, or derive from content that can be erased."""
+_COLUMNS = [column.name for column in CallbackAttempt.__table__.c if column.name != "is_test"]
+_INSERT = BulkInsert(CallbackAttempt, *_COLUMNS)
 
 
 def record_attempts(
@@ -61,7 +63,7 @@ def record_attempts(
             if event.event_id in settled_ids and not is_erased(session, event.event_id):
                 store_excerpt(session, attempt_id, hook.id, reply.body, event_id=event.event_id)
         record_metric(session, EngineMetric.CALLBACK_TRIED, outcome.value, source=source)
-    insert_many(session, CallbackAttempt, rows)
+    _INSERT.defer(session, [tuple(row[name] for name in _COLUMNS) for row in rows])
 
 
 def build_attempt(

@@ -140,8 +140,8 @@ def end_lease(hook: Callback, now: datetime) -> None:
 def count_free_places(session: Session, hook: Callback, now: datetime) -> int:
     """Return how many more events a callback may hold. An event that got 202 keeps its place."""
     values = {"agent": hook.agent_id, "name": hook.consumer.encode(), "now": now}
-    held: int = session.execute(_COUNT_HELD, values).scalar_one()
-    return hook.max_in_flight - held
+    ((held,),) = _COUNT_HELD.rows(session, values)
+    return hook.max_in_flight - int(held)
 
 
 def _list_unable_to_claim(
@@ -203,10 +203,12 @@ def _bind_lease(lease: CallbackLease) -> dict[str, Any]:
 
 
 _IS_HELD = LeaseEntry.due_at > bindparam("now")
-_COUNT_HELD = indexes.select_events(LeaseEntry.__table__, func.count()).where(
-    LeaseEntry.recipient_id == bindparam("agent"),
-    _IS_HELD,
-    cast(InboxEvent.consumer, LargeBinary) == bindparam("name"),
+_COUNT_HELD = CompiledStatement(
+    indexes.select_events(LeaseEntry.__table__, func.count()).where(
+        LeaseEntry.recipient_id == bindparam("agent"),
+        _IS_HELD,
+        cast(InboxEvent.consumer, LargeBinary) == bindparam("name"),
+    )
 )
 _IN_FLIGHT = select(func.count()).where(LeaseEntry.recipient_id == Client.principal_id, _IS_HELD)
 _AGENT_LIMITS = select(
