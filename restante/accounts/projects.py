@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from sqlalchemy import Row, bindparam, select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts import caps
@@ -30,12 +30,15 @@ from restante.models.accounts import (
     Project,
     Tenant,
 )
+from restante.models.types import as_stored
 from restante.permissions.principal import CachedProject
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
+from restante.storage.remembered import remembered
+from restante.storage.statements import CompiledStatement
 from restante.storage.transaction import retry_on_duplicate
 
 
@@ -77,23 +80,23 @@ def create_project(
     return project
 
 
+@remembered
 def load_projects(session: Session, tenant_id: bytes) -> dict[str, CachedProject]:
     """Return all of the tenant's projects, by slug."""
-    rows = session.execute(_SELECT_TENANT_PROJECTS, {"tenant": tenant_id}).all()
-    return {row.slug: _build_cached(row) for row in rows}
+    rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
+    return {project.slug: project for project in map(_build_cached, rows)}
 
 
 def load_project(session: Session, project_id: bytes) -> CachedProject:
     """Return a project that is known to exist, such as that of an event."""
-    (row,) = session.execute(_SELECT_PROJECT, {"project": project_id}).all()
+    (row,) = _SELECT_PROJECT.rows(session, {"project": project_id})
     return _build_cached(row)
 
 
-def _build_cached(row: Row[*tuple[Any, ...]]) -> CachedProject:
-    backoff = (row.backoff["base_seconds"], row.backoff["max_seconds"]) if row.backoff else None
-    return CachedProject(
-        row.project_id, row.slug, row.max_hops, row.keep_payload_seconds, row.max_attempts, backoff
-    )
+def _build_cached(row: tuple[Any, ...]) -> CachedProject:
+    backoff = json.loads(row[-1]) if row[-1] else None
+    delays = (backoff["base_seconds"], backoff["max_seconds"]) if backoff else None
+    return CachedProject(*row[:5], delays)
 
 
 def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
@@ -116,10 +119,10 @@ _CACHED = select(
     Project.max_hops,
     Project.keep_payload_seconds,
     Project.max_attempts,
-    Project.backoff,
+    as_stored(Project.backoff),
 )
-_SELECT_TENANT_PROJECTS = _CACHED.where(Project.tenant_id == bindparam("tenant"))
-_SELECT_PROJECT = _CACHED.where(Project.project_id == bindparam("project"))
+_SELECT_TENANT_PROJECTS = CompiledStatement(_CACHED.where(Project.tenant_id == bindparam("tenant")))
+_SELECT_PROJECT = CompiledStatement(_CACHED.where(Project.project_id == bindparam("project")))
 
 
 def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from functools import cache
 
 from sqlalchemy import func, select
@@ -15,10 +14,12 @@ from restante.models.accounts import Client, ClientStatus, GrantedScope
 from restante.models.auth import GRANTED, Credential, Login
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.permissions.token_scopes import resolve_login_scopes
+from restante.storage.remembered import remembered
 
 
+@remembered
 def load_claimable_projects(
-    session: Session, tenant_id: bytes, agent_ids: Collection[bytes]
+    session: Session, tenant_id: bytes, agent_ids: tuple[bytes, ...]
 ) -> dict[bytes, frozenset[bytes]]:
     """Return, for each agent, the ids of the projects in which a live credential of it may claim.
 

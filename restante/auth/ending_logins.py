@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from sqlalchemy import or_, select
+from sqlalchemy import Integer, bindparam, or_, select
 from sqlalchemy.orm import Session, aliased, with_expression
 
 from restante.accounts.admin import AdminCaller
@@ -31,37 +31,40 @@ def list_ending_logins(
     abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
     """
     admin.require(Permission.EVENTS_READ)
-    now, newer = database_now(session), aliased(Login, name="newer")
-    soon = now + LOGIN_WARNING
-    replacement = select(newer.family_id).where(
-        newer.principal_id == Login.principal_id,
-        newer.audience == Login.audience,
-        newer.host.is_not_distinct_from(Login.host),
-        newer.created_at > Login.refreshed_at,
+    now = database_now(session)
+    values = {"soon": now + LOGIN_WARNING, "recently": now - LOGIN_WARNING, "limit": limit}
+    query = _OF_TENANT if agent_id is None else _OF_AGENT
+    return list(session.scalars(query, values | {"tenant": admin.tenant_id, "agent": agent_id}))
+
+
+_NEWER = aliased(Login, name="newer")
+_REPLACEMENT = select(_NEWER.family_id).where(
+    _NEWER.principal_id == Login.principal_id,
+    _NEWER.audience == Login.audience,
+    _NEWER.host.is_not_distinct_from(Login.host),
+    _NEWER.created_at > Login.refreshed_at,
+)
+_RESTORE = select(AuditEntry.number).where(
+    AuditEntry.chain_id == Login.tenant_id,
+    AuditEntry.at == Login.lost_at,
+    AuditEntry.action == Action.DATABASE_RESTORED.value,
+)
+_OF_TENANT = (
+    select(Login)
+    .options(with_expression(Login.ended_by_restore, _RESTORE.exists()))
+    .execution_options(populate_existing=True)
+    .join(Login.credential)
+    .join(Login.agent)
+    .where(
+        Login.tenant_id == bindparam("tenant"),
+        Login.lost_at.is_not(None)
+        | ((Login.expires_at <= bindparam("soon")) & Credential.revoked_at.is_(None)),
+        or_(Login.audience == Audience.API.value, Login.refreshed_at > bindparam("recently")),
+        Client.status == ClientStatus.ACTIVE.value,
+        _REPLACEMENT.limit(1).scalar_subquery().is_(None),
     )
-    restore = select(AuditEntry.number).where(
-        AuditEntry.chain_id == Login.tenant_id,
-        AuditEntry.at == Login.lost_at,
-        AuditEntry.action == Action.DATABASE_RESTORED.value,
-    )
-    query = (
-        select(Login)
-        .options(with_expression(Login.ended_by_restore, restore.exists()))
-        .execution_options(populate_existing=True)
-        .join(Login.credential)
-        .join(Login.agent)
-        .where(
-            Login.tenant_id == admin.tenant_id,
-            Login.lost_at.is_not(None)
-            | ((Login.expires_at <= soon) & Credential.revoked_at.is_(None)),
-            or_(Login.audience == Audience.API.value, Login.refreshed_at > now - LOGIN_WARNING),
-            Client.status == ClientStatus.ACTIVE.value,
-            replacement.limit(1).scalar_subquery().is_(None),
-        )
-        .order_by(*take_turns(Login.principal_id, Login.expires_at.desc()))
-        .limit(limit)
-        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-    )
-    if agent_id is not None:
-        query = query.where(Login.principal_id == agent_id)
-    return list(session.scalars(query))
+    .order_by(*take_turns(Login.principal_id, Login.expires_at.desc()))
+    .limit(bindparam("limit", type_=Integer()))
+    .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+)
+_OF_AGENT = _OF_TENANT.where(Login.principal_id == bindparam("agent"))

@@ -17,6 +17,7 @@ from sqlalchemy.sql.expression import FunctionElement
 
 from restante.context import context
 from restante.models.types import Instant
+from restante.storage.remembered import remembered
 from restante.storage.statements import CompiledStatement
 
 LONG_AGO = datetime(1970, 1, 1)
@@ -87,6 +88,7 @@ def clock_offset(session: Session) -> timedelta:
     return context(session).clock_offset
 
 
+@remembered
 def database_now(session: Session) -> datetime:
     """Query the database's current time, as naive UTC with the clock offset applied."""
     (row,) = _NOW.rows(session, {})

@@ -147,7 +147,9 @@ def _configure_sqlite(engine: Engine) -> Engine:
     @event.listens_for(engine, "begin")
     def _on_begin(connection: Any) -> None:
         # The connections of `flask shell` begin their own transactions.
-        if not connection.get_execution_options().get("is_interactive"):
-            sqlite_statements.execute(connection, "BEGIN IMMEDIATE", [()])
+        options = connection.get_execution_options()
+        if not options.get("is_interactive"):
+            begin = "BEGIN DEFERRED" if options.get("expects_no_write") else "BEGIN IMMEDIATE"
+            sqlite_statements.execute(connection, begin, [()])
 
     return engine

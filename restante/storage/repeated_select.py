@@ -31,8 +31,8 @@ class RepeatedSelect:
 
     def rows_for_each(self, session: Session, value_sets: Sequence[Values]) -> list[list[Any]]:
         """Return a list of rows for each set of values. The rows of a list are in no particular order."""
-        if session.connection().dialect.name == "sqlite":
-            return [list(session.execute(self._query, values)) for values in value_sets]
+        if (connection := session.connection()).dialect.name == "sqlite":
+            return [list(connection.execute(self._query, values)) for values in value_sets]
         found: list[list[Any]] = [[] for _ in value_sets]
         for start in range(0, len(value_sets), MAX_UNION_PARTS):
             parts = value_sets[start : start + MAX_UNION_PARTS]
@@ -41,7 +41,7 @@ class RepeatedSelect:
             spare = {name: 0 if isinstance(v, int) else None for name, v in parts[0].items()}
             padded = enumerate([*parts, *[spare] * (size - len(parts))])
             values = {f"{name}__{i}": v for i, part in padded for name, v in part.items()}
-            for row in session.execute(self._get_union(size), values):
+            for row in connection.execute(self._get_union(size), values):
                 if row.part < len(parts):
                     found[start + row.part].append(row)
         return found

@@ -361,6 +361,26 @@ class Database:
         _run_after_commit(session)
         return result
 
+    def read(self, work: Callable[[Session], T]) -> T:
+        """Like `run`, for `work` that rarely writes. SQLite takes its write lock only if it does.
+
+        SQLite refuses that write if another has committed since the first read. `work` then runs again.
+        """
+
+        def work_without_lock(session: Session) -> T:
+            session.connection(execution_options={"expects_no_write": True})
+            return work(session)
+
+        if self._sqlite_lock is not None:
+            with suppress(DBAPIError, RetryTransaction, StaleDataError):
+                with self._gate():
+                    result, session = self._run_with_retries(
+                        work_without_lock, delivery=False, wait=False
+                    )
+                _run_after_commit(session)
+                return result
+        return self.run(work)
+
     def _run_postponed(
         self,
         locked: InboxLocked,

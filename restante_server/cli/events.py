@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -82,10 +81,8 @@ def _iter_pages(
     """Yield pages, each from its own transaction, until they have `limit` rows or the list ends."""
     has_matches = token is not None
     while True:
-        started_at = time.monotonic()
         read = partial(list_event_rows, admin=admin, filters=filters, token=token, limit=limit)
-        page = database.run(read)
-        duration = time.monotonic() - started_at
+        page = database.read(read)
         has_matches = has_matches or bool(page.items)
         if page.next_token is None and not has_matches:
             filters.check_sender()
@@ -93,8 +90,6 @@ def _iter_pages(
         token, limit = page.next_token, limit and limit - len(page.items)
         if token is None or limit == 0:
             return
-        if database.engine.dialect.name == "sqlite":
-            time.sleep(duration)  # Share the write lock with a server.
 
 
 @event.command(

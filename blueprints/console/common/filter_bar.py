@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from urllib.parse import urlencode
 
 from blueprints.console.common.forms import parse_datetime
@@ -13,9 +14,14 @@ MAX_SUGGESTIONS = 100
 def with_query(path: str, *parameters: Mapping[str, object]) -> str:
     """Return `path` with a query string. Later parameters win, and empty values are left out."""
     merged = {name: value for mapping in parameters for name, value in mapping.items()}
-    query = urlencode({name: value for name, value in merged.items() if value}, errors="replace")
+    query = _encode(*((name, str(value)) for name, value in merged.items() if value))
     separator = "&" if "?" in path else "?"
     return f"{path}{separator}{query}" if query else path
+
+
+@lru_cache(maxsize=128)  # The rows of a list repeat their links.
+def _encode(*pairs: tuple[str, str]) -> str:
+    return urlencode(pairs, errors="replace")
 
 
 def pair_with_labels(values: Iterable[str]) -> list[tuple[str, str]]:

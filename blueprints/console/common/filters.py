@@ -71,7 +71,7 @@ def untrusted(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
     if not text:
         return Markup('<span class="meta">{}</span>').format(_PLACEHOLDER)
     truncated = f"{text[:max_length]}…" if len(text) > max_length else text
-    return Markup("<bdi>{}</bdi>").format(escape(escape_invisible(truncated)))
+    return Markup(f"<bdi>{escape(escape_invisible(truncated))}</bdi>")  # noqa: S704 - It is escaped.
 
 
 def untrusted_lines(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
@@ -131,6 +131,8 @@ def error_trace(message: str | None) -> Markup:
 
 def escape_invisible(text: str, keep: str = "") -> str:
     """Replace excess combining marks, and hidden characters except `keep`, with Unicode escapes."""
+    if text.isascii() and text.isprintable():
+        return str(text)
     return escape_around_ordinary(text, partial(_escape_controls, keep=keep))
 
 

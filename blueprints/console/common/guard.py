@@ -226,7 +226,8 @@ def _run_request(
             submission.finish(session, response if current_user.is_authenticated else None)
         return response
 
-    response = run_when_finished(work)
+    run = app_state().database.read if request.method in _SAFE_METHODS else run_when_finished
+    response = run(work)
     return submission.finish_after(rest) if response is None else response
 
 

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from operator import attrgetter, methodcaller
 
 from flask import request
-from markupsafe import Markup
+from markupsafe import Markup, escape
 from sqlalchemy.orm import Session
 
 from blueprints.console.common.filters import latency_range
@@ -38,7 +39,7 @@ class Series:
     summary: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Chart:
     """A chart with one y axis.
 
@@ -56,7 +57,7 @@ class Chart:
     empty_text: str
     all_series: Sequence[Series]
 
-    @property
+    @cached_property
     def series(self) -> list[Series]:
         """The series that are shown. A number of events that is always zero is left out."""
         blank = {None} if self.kind == "latency" else {None, 0}
@@ -68,11 +69,11 @@ class Chart:
             return latency_range(value)
         return "\N{EN DASH}" if value is None else f"{value:,}"
 
-    def render_cell(self, value: int | None) -> Markup:
+    def render_cell(self, value: int | None) -> str:
         """Return a table cell. A latency's text is a range, so its bucket is added for the plot."""
         if value is None or self.kind != "latency":
-            return Markup("<td>{}</td>").format(self.format(value))
-        return Markup('<td data-value="{}">{}</td>').format(value, self.format(value))
+            return f"<td>{self.format(value)}</td>"
+        return f'<td data-value="{value}">{escape(self.format(value))}</td>'
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,12 +103,10 @@ class ChartSet:
         """Return a chart's table rows, newest first. A page has hundreds, so they are kept short."""
         chart = self.charts[name]
         rows = [
-            Markup("<tr><th>{} {:%b %H:%M}</th>{}</tr>").format(
-                point.at.day, point.at, Markup().join(map(chart.render_cell, values))
-            )
+            f"<tr><th>{point.at.day} {point.at:%b %H:%M}</th>{''.join(map(chart.render_cell, values))}</tr>"
             for point, *values in zip(self.points, *(s.values for s in chart.series), strict=True)
         ]
-        return Markup().join(reversed(rows))
+        return Markup("".join(reversed(rows)))  # noqa: S704 - The rows have only times and numbers.
 
 
 def load_charts(
@@ -148,8 +147,8 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
     total = time_series.sum_counts(points)
 
     def sampled(label: str, style: str, attribute: str) -> Series:
-        values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]
-        return Series(label, style, values)
+        read = attrgetter(attribute)
+        return Series(label, style, [read(p.sample) if p.sample else None for p in points])
 
     def counted(label: str, style: str, read: Callable[[ActivityCounts], int | None]) -> Series:
         values = [read(p.counts) if p.counts else None for p in points]

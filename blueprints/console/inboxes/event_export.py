@@ -75,7 +75,7 @@ def _stream_csv(filters: EventFilter) -> Iterator[str]:
         token = None
         while True:
             started_at = time.thread_time()
-            if (page := database.run(partial(read, token=token))) is None:
+            if (page := database.read(partial(read, token=token))) is None:
                 yield format_csv_row([_STOPPED])
                 return
             text = "".join(map(_format_row, page.items))

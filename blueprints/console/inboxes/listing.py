@@ -40,6 +40,7 @@ from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.inboxes.wait_details import load_details
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
+from restante.storage.remembered import remember_reads
 from restante_server.extensions import run_transaction
 
 blueprint = Blueprint("inboxes", __name__)
@@ -96,6 +97,7 @@ def index(session: Session) -> str:
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state."""
+    remember_reads(session)
     admin, state = current_user.admin, forms.read_state_filter(Status, "status")
     if is_search_step():
         agent = get_client(session, admin.tenant_id, AGENT, agent_id)

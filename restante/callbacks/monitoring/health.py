@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from itertools import dropwhile, takewhile
+from typing import Any
 
-from sqlalchemy import ColumnElement, select, union_all
+from sqlalchemy import select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -31,7 +32,7 @@ from restante.models.callbacks import (
     NetworkCause,
 )
 from restante.models.inbox import InboxEvent
-from restante.models.types import not_null
+from restante.models.types import AnySelect, not_null
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 
@@ -138,16 +139,16 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     return found
 
 
-def list_agents_with_failing_callback(
-    session: Session, condition: ColumnElement[bool]
-) -> list[bytes]:
-    """Return the agents of those callbacks that meet a condition and whose endpoint is failing."""
+def select_failing() -> AnySelect:
+    """Select the callbacks that may be failing, for `list_agents_with_failing_callback`."""
     latest = _LATEST_ATTEMPTS.with_only_columns(CallbackAttempt.outcome).limit(1)
     latest = latest.where(CallbackAttempt.callback_id == Callback.callback_id)
-    query = select(Callback.agent_id, Callback.circuit, latest.scalar_subquery()).where(
-        condition, IS_FAILING
-    )
-    rows = session.execute(query.order_by(Callback.failing_since))
+    query = select(Callback.agent_id, Callback.circuit, latest.scalar_subquery())
+    return query.where(IS_FAILING).order_by(Callback.failing_since)
+
+
+def list_agents_with_failing_callback(rows: Sequence[Any]) -> list[bytes]:
+    """Return the agents of those rows of `select_failing` whose endpoint is failing."""
     return list(
         dict.fromkeys(id_ for id_, circuit, outcome in rows if _is_failing(circuit, outcome))
     )

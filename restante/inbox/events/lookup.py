@@ -126,8 +126,8 @@ def load_events(
 
 def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[ProjectEnvelopeRow]:
     """Yield the envelope of each of these events that exists."""
-    for query in _ENVELOPES:
-        yield from session.execute(query.where(query.selected_columns.event_id.in_(event_ids)))
+    for query in _ENVELOPES_BY_ID:
+        yield from session.execute(query, {"events": event_ids})
 
 
 def stored_columns(
@@ -180,3 +180,7 @@ _ENVELOPES: tuple[AnySelect, ...] = (
     ),
 )
 _OWNER = select(Inbox.tenant_id).filter_by(recipient_id=bindparam("recipient"))
+_ENVELOPES_BY_ID = [
+    query.where(query.selected_columns.event_id.in_(bindparam("events", expanding=True)))
+    for query in _ENVELOPES
+]

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events.rows import select_by_event_id
@@ -85,12 +85,13 @@ def save_runs(
 
 def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[ClaimReport]:
     """Return the reports of these events, with the totals of all attempts."""
-    found = session.execute(select(EventRun.__table__).where(EventRun.event_id.in_(event_ids)))
+    found = session.execute(_RUNS, {"events": event_ids})
     return [
         ClaimReport(row.event_id, row.claim_generation, orjson.loads(row.report)) for row in found
     ]
 
 
+_RUNS = select(EventRun.__table__).where(EventRun.event_id.in_(bindparam("events", expanding=True)))
 _SAVE = BulkInsert(
     EventRun,
     "event_id",

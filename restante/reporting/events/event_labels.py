@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -22,6 +22,7 @@ from restante.inbox.events.titles import name_event
 from restante.lifecycle import PENDING_STATES, SUPERSEDED
 from restante.models.inbox import EventContent, EventHistory, InboxEvent
 
+_IDS: Any = bindparam("ids", expanding=True)
 _FACTS = join_content(
     select_by_event_id(
         InboxEvent.event_id,
@@ -31,6 +32,11 @@ _FACTS = join_content(
         # `listen --confirm` completes an event with this result if the person declines.
         (EventContent.result == b'{"declined":true}').label("is_declined"),
     )
+).where(InboxEvent.event_id.in_(_IDS))
+_SUPERSEDED = (
+    select(EventHistory.event_id)
+    .filter_by(kind=TimelineKind.CANCELLED, reason=SUPERSEDED)
+    .where(EventHistory.event_id.in_(_IDS))
 )
 
 
@@ -72,15 +78,13 @@ def load_labels(
     for run in load_runs(session, ids):
         by_id[run.event_id].run = run
     retry_ids = []
-    for facts in session.execute(_FACTS.where(InboxEvent.event_id.in_(ids))):
+    for facts in session.execute(_FACTS, {"ids": ids}):
         label = by_id[facts.event_id]
         label.awaits_answer, label.has_failed = bool(facts.awaits_answer), bool(facts.has_failed)
         label.is_declined = bool(facts.is_declined)
         if facts.has_failed and facts.state in PENDING_STATES:
             retry_ids.append(facts.event_id)
-    key = EventHistory.event_id
-    superseded = select(key).filter_by(kind=TimelineKind.CANCELLED, reason=SUPERSEDED)
-    for event_id in session.scalars(superseded.where(key.in_(ids))):
+    for event_id in session.scalars(_SUPERSEDED, {"ids": ids}):
         by_id[event_id].is_superseded = True
     if retry_ids:
         for event_id, failure in load_last_failures(session, retry_ids).items():

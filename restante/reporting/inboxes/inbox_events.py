@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cache
+from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
 import orjson
 from sqlalchemy import (
     ColumnElement,
+    Integer,
     SQLColumnExpression,
     bindparam,
     case,
@@ -50,7 +53,8 @@ from restante.reporting.inboxes.overviews import INBOX_COUNT_CAP
 from restante.storage import pagination, search_steps
 from restante.storage.clock import database_now
 from restante.storage.keyset import is_after
-from restante.storage.loading import count_rows
+from restante.storage.loading import select_count
+from restante.storage.remembered import remembered
 from restante.storage.repeated_select import RepeatedSelect
 from restante.storage.search_steps import Position, Resume, Scan, SearchPage
 
@@ -242,46 +246,23 @@ def list_leases(
 
 def count_finished(session: Session, agent: Client) -> dict[Status, Count]:
     """Count an inbox's finished events that are not archived yet, by status, up to a limit."""
-    project_ids = _list_project_ids(session, agent.id)
-    cancelled, expired = (
-        _count(session, _select_queued(agent.id, project_ids, state))
-        for state in (State.CANCELLED, State.EXPIRED)
-    )
-    unscheduled = select(ScheduledEvent.event_id).filter_by(recipient_id=agent.id, due_at=None)
+    values = {"recipient": agent.id, "projects": _list_project_ids(session, agent.id)}
+    found = session.execute(_FINISHED, values | {"most": INBOX_COUNT_CAP + 1})
+    examined, completed, cancelled, unscheduled, expired = found.one()
     return {
-        Status.COMPLETED: _count_completed(session, agent.id),
-        Status.CANCELLED: _cap(cancelled + _count(session, unscheduled)),
+        Status.COMPLETED: Count(min(completed, INBOX_COUNT_CAP), examined <= INBOX_COUNT_CAP),
+        Status.CANCELLED: _cap(cancelled + unscheduled),
         Status.EXPIRED: _cap(expired),
     }
-
-
-def _count_completed(session: Session, recipient_id: bytes) -> Count:
-    """Count the completed events among an inbox's oldest events, because no index lists them."""
-    events = select_by_pk(InboxEvent.state).filter_by(recipient_id=recipient_id).order_by(_NUMBER)
-    state = events.limit(INBOX_COUNT_CAP + 1).subquery().c.state
-    totals = select(func.count(), func.count(case((state == State.COMPLETED, 1))))
-    examined, completed = session.execute(totals).one()
-    return Count(min(completed, INBOX_COUNT_CAP), is_exact=examined <= INBOX_COUNT_CAP)
-
-
-def _count(session: Session, query: AnySelect) -> int:
-    return count_rows(session, query.limit(INBOX_COUNT_CAP + 1))
 
 
 def _cap(number: int) -> Count:
     return Count(min(number, INBOX_COUNT_CAP), is_exact=number <= INBOX_COUNT_CAP)
 
 
+@remembered
 def _list_project_ids(session: Session, recipient_id: bytes) -> Sequence[bytes]:
-    projects = select(Project.project_id).join(Inbox, Inbox.tenant_id == Project.tenant_id)
-    return session.scalars(projects.where(Inbox.recipient_id == recipient_id)).all()
-
-
-def _select_queued(recipient_id: bytes, project_ids: Sequence[bytes], state: State) -> AnySelect:
-    """Select the sequence numbers of an inbox's queue entries in one state."""
-    # With a join in place of the list of projects, the database would read the entries of all states.
-    in_state = _QUEUED.filter_by(recipient_id=recipient_id, state=state)
-    return in_state.where(QueueEntry.project_id.in_(project_ids))
+    return session.scalars(_PROJECT_IDS, {"recipient": recipient_id}).all()
 
 
 def _list_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
@@ -298,11 +279,11 @@ def _list_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
 def _list_queued_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
     """Return sequence numbers of queue entries in these states, among them all those of the page."""
     project_ids = _list_project_ids(session, page.recipient_id)
-    parts = [_select_queued(page.recipient_id, project_ids, state) for state in states]
+    counts, entries = _build_queue_queries(*states)
     most = search_steps.SCAN_LIMIT
-    if all(count_rows(session, part.limit(most + 1)) <= most for part in parts):
-        query = select(union_all(*parts).subquery())
-        return session.scalars(_select_next(query, states, page)).all()
+    values = {"recipient": page.recipient_id, "projects": project_ids}
+    if max(session.execute(counts, values | {"most": most + 1}).one()) <= most:
+        return session.scalars(_select_next(entries, states, page), values).all()
     # Sorting so many entries would take long. Those of one priority are already in order.
     groups = [
         {"project": project_id, "state_is": state.value, "rank_is": rank}
@@ -320,6 +301,24 @@ def _list_queued_numbers(session: Session, states: Sequence[State], page: _Range
     return [row.sequence_number for rows in found for row in rows]
 
 
+@cache
+def _build_queue_queries(*states: State) -> tuple[AnySelect, AnySelect]:
+    """Select the number of an inbox's queue entries in each state, and their sequence numbers."""
+    parts = [_select_queued(state) for state in states]
+    counts = select(*map(_count, parts))
+    return counts, select(union_all(*parts).subquery())
+
+
+def _select_queued(state: State) -> AnySelect:
+    # With a join in place of the list of projects, the database would read the entries of all states.
+    in_state = _QUEUED.filter_by(recipient_id=_RECIPIENT, state=state)
+    return in_state.where(QueueEntry.project_id.in_(bindparam("projects", expanding=True)))
+
+
+def _count(query: AnySelect) -> ColumnElement[int]:
+    return select_count(query.limit(_MOST)).scalar_subquery()
+
+
 def _select_next(query: AnySelect, states: Sequence[State], page: _Range) -> AnySelect:
     """Restrict a query of sequence numbers to those of the page."""
     number = query.selected_columns.sequence_number
@@ -335,17 +334,14 @@ def _select_next(query: AnySelect, states: Sequence[State], page: _Range) -> Any
 def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> list[ListedRow]:
     if not numbers:
         return []
-    query = join_content(select_by_pk(*INBOX_COLUMNS)).where(
-        InboxEvent.recipient_id == page.recipient_id, _NUMBER.in_(numbers)
-    )
-    return [ListedRow(*row) for row in session.execute(page.read(query, _NUMBER))]
+    found = session.execute(_EVENTS, {"recipient": page.recipient_id, "numbers": numbers})
+    rows = [ListedRow(*row) for row in found]
+    return sorted(rows, key=attrgetter("sequence_number"), reverse=page.descending)[: page.limit]
 
 
 def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> list[ListedRow]:
     """Load scheduled events, or those that were cancelled while they were scheduled."""
-    due_at, event_id = ScheduledEvent.due_at, ScheduledEvent.event_id
-    query = select(*SCHEDULED_COLUMNS).where(ScheduledEvent.recipient_id == page.recipient_id)
-    query = query.with_hint(ScheduledEvent, indexes.SCHEDULED_INDEX_HINT, "mysql")
+    due_at, event_id, query = ScheduledEvent.due_at, ScheduledEvent.event_id, _UNNUMBERED
     if Status.SCHEDULED in statuses:
         query = page.read(query.where(due_at.is_not(None)), due_at, event_id)
     elif Status.CANCELLED in statuses:
@@ -359,7 +355,7 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> l
         else:
             previous = datetime.fromisoformat(at), last_id
             query = query.where(is_after((due_at, event_id), previous, descending=page.descending))
-    return [ListedRow(*row) for row in session.execute(query)]
+    return [ListedRow(*row) for row in session.execute(query, {"recipient": page.recipient_id})]
 
 
 def build_events(session: Session, rows: Sequence[ListedRow]) -> list[ListedEvent]:
@@ -399,3 +395,30 @@ def _build_event(row: ListedRow, now: datetime, timing: EventTiming | None = Non
         expires_at=row.expires_at,
         timing=timing,
     )
+
+
+_RECIPIENT = bindparam("recipient", type_=Inbox.recipient_id.type)
+_MOST = bindparam("most", type_=Integer())
+_PROJECT_IDS = (
+    select(Project.project_id)
+    .join(Inbox, Inbox.tenant_id == Project.tenant_id)
+    .where(Inbox.recipient_id == _RECIPIENT)
+)
+_EVENTS = join_content(select_by_pk(*INBOX_COLUMNS)).where(
+    InboxEvent.recipient_id == _RECIPIENT, _NUMBER.in_(bindparam("numbers", expanding=True))
+)
+_UNNUMBERED = (
+    select(*SCHEDULED_COLUMNS)
+    .where(ScheduledEvent.recipient_id == _RECIPIENT)
+    .with_hint(ScheduledEvent, indexes.SCHEDULED_INDEX_HINT, "mysql")
+)
+# No index lists the completed events, so they are counted among the inbox's oldest events.
+_OLDEST = select_by_pk(InboxEvent.state).filter_by(recipient_id=_RECIPIENT).order_by(_NUMBER)
+_OLDEST_STATE = _OLDEST.limit(_MOST).subquery().c.state
+_FINISHED = select(
+    func.count(),
+    func.count(case((_OLDEST_STATE == State.COMPLETED, 1))),
+    _count(_select_queued(State.CANCELLED)),
+    _count(select(ScheduledEvent.event_id).filter_by(recipient_id=_RECIPIENT, due_at=None)),
+    _count(_select_queued(State.EXPIRED)),
+)

@@ -10,21 +10,21 @@ from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
 
-from sqlalchemy import select
+from sqlalchemy import bindparam, select
 
 from restante.accounts.clients import load_agents
 from restante.auth.access import load_claimable_projects, load_unhindered_projects
-from restante.callbacks.monitoring.health import list_agents_with_failing_callback
+from restante.callbacks.monitoring.health import list_agents_with_failing_callback, select_failing
 from restante.context import context
 from restante.inbox.state.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.lifecycle import ENDED_STATES, State, has_passed
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import InboxEvent, InboxOutage, Presence
-from restante.models.types import not_null
+from restante.models.types import AnySelect, not_null
 from restante.notifications.presence import CREDENTIAL_CAUSES, SLEEP_GAP
 from restante.reporting.inboxes.backlogs import LONG_WAIT, Backlog, Backlogs
-from restante.reporting.inboxes.findings import Finding, InboxSet, iter_batches
+from restante.reporting.inboxes.findings import Finding, InboxSet, Selection, iter_batches
 from restante.reporting.inboxes.overviews import NEARLY_FULL, is_away
 from restante.reporting.inboxes.reasons import Reason
 from restante.reporting.inboxes.refusals import list_refused
@@ -92,7 +92,7 @@ def _list_denied(inboxes: InboxSet, depths: Sequence[InboxDepth]) -> list[bytes]
             ):
                 wanted[depth.recipient_id].add(group.project_id)
     for ids in iter_batches(wanted):
-        claiming_ids = [id_ for id_ in ids if inboxes.get_settings(id_).may_claim]
+        claiming_ids = tuple(id_ for id_ in ids if inboxes.get_settings(id_).may_claim)
         allowed = load_claimable_projects(session, tenant_id, claiming_ids)
         if doubtful := [id_ for id_ in ids if not wanted[id_].issubset(allowed.get(id_, ()))]:
             access = load_access(session, tenant_id, load_agents(session, tenant_id, doubtful))
@@ -119,12 +119,15 @@ def check_capacity(inboxes: InboxSet) -> list[Finding]:
 
 def check_callbacks(inboxes: InboxSet) -> list[Finding]:
     """Find the agents with a callback that is paused, or is slowed down while events wait."""
-    is_included = inboxes.includes(Callback.tenant_id, Callback.agent_id)
     return [
         Finding(Reason.CALLBACK, agent_id)
-        for agent_id in list_agents_with_failing_callback(inboxes.session, is_included)
+        for agent_id in list_agents_with_failing_callback(inboxes.execute(_select_failing))
         if inboxes.get_settings(agent_id).may_work
     ]
+
+
+def _select_failing(inboxes: Selection) -> AnySelect:
+    return select_failing().where(inboxes.includes(Callback.tenant_id, Callback.agent_id))
 
 
 def check_pauses(inboxes: InboxSet) -> list[Finding]:
@@ -142,35 +145,42 @@ def check_pauses(inboxes: InboxSet) -> list[Finding]:
 
 def check_outages(inboxes: InboxSet, backlogs: Backlogs) -> list[Finding]:
     """Find the agents that have work, and have reported an outage for 15 minutes, longest first."""
-    outage, now = InboxOutage, inboxes.now
-    query = (
-        select(outage.recipient_id, outage.started_at)
-        .where(inboxes.includes(outage.tenant_id, outage.recipient_id))
-        .where(outage.started_at <= now - LONG_OUTAGE, outage.reported_at > now - MAX_REPORT_GAP)
-        .order_by(outage.started_at)
-    )
+    times = {"began": inboxes.now - LONG_OUTAGE, "since": inboxes.now - MAX_REPORT_GAP}
     return [
         Finding(Reason.OUTAGE, agent_id, started_at)
-        for agent_id, started_at in inboxes.session.execute(query).all()
+        for agent_id, started_at in inboxes.execute(_select_outages, None, **times)
         if agent_id in backlogs and inboxes.get_settings(agent_id).may_work
     ]
 
 
+def _select_outages(inboxes: Selection) -> AnySelect:
+    outage = InboxOutage
+    return (
+        select(outage.recipient_id, outage.started_at)
+        .where(inboxes.includes(outage.tenant_id, outage.recipient_id))
+        .where(outage.started_at <= bindparam("began"), outage.reported_at > bindparam("since"))
+        .order_by(outage.started_at)
+    )
+
+
 def check_stuck_events(inboxes: InboxSet) -> list[Finding]:
     """Find the events that keep reporting an outage while others succeed. They use no attempts."""
+    return [
+        Finding(Reason.STUCK, agent_id, since)
+        for agent_id, since in inboxes.execute(_select_stuck, since=inboxes.now - MAX_REPORT_GAP)
+        if inboxes.get_settings(agent_id).may_work
+    ]
+
+
+def _select_stuck(inboxes: Selection) -> AnySelect:
     outage, event = InboxOutage, InboxEvent
-    query = (
+    return (
         select(outage.recipient_id, event.first_claimed_at)
         .join_from(outage, event, event.event_id == outage.stuck_event_id)
         .where(inboxes.includes(outage.tenant_id, outage.recipient_id))
-        .where(event.claimed_at > inboxes.now - MAX_REPORT_GAP)
+        .where(event.claimed_at > bindparam("since"))
         .where(event.state.not_in([state.value for state in ENDED_STATES]))
     )
-    return [
-        Finding(Reason.STUCK, agent_id, since)
-        for agent_id, since in inboxes.session.execute(query).all()
-        if inboxes.get_settings(agent_id).may_work
-    ]
 
 
 def check_offline(
@@ -201,7 +211,7 @@ def check_offline(
     query = (
         select(Client.principal_id, Presence.requested_at > now - SLEEP_GAP)
         .outerjoin(Client.presence)
-        .where(inboxes.includes(Client.tenant_id, Client.principal_id, candidates))
+        .where(inboxes.select(candidates).includes(Client.tenant_id, Client.principal_id))
         .where(Client.status == ClientStatus.ACTIVE, is_away(now), ~has_callback.exists())
     )
     may_poll = dict(inboxes.session.execute(query).all())

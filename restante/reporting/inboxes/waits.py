@@ -272,7 +272,7 @@ def load_access(
     session: Session, tenant_id: bytes, agents: Sequence[Client]
 ) -> dict[bytes, InboxAccess]:
     """Return the access to each agent's inbox by its id, with a fixed number of statements."""
-    projects = load_claimable_projects(session, tenant_id, [agent.id for agent in agents])
+    projects = load_claimable_projects(session, tenant_id, tuple(agent.id for agent in agents))
     answerers = load_enabled_answerers(session, agents)
     access = {a.id: InboxAccess(a, bool(answerers.get(a.id)), {*projects[a.id]}) for a in agents}
     _add_callbacks(session, access)
@@ -280,10 +280,7 @@ def load_access(
 
 
 def _add_callbacks(session: Session, access: Mapping[bytes, InboxAccess]) -> None:
-    query = callbacks.select_callbacks().where(
-        Callback.agent_id.in_(list(access)), Callback.status.not_in(("rejected", "removed"))
-    )
-    hooks = sorted(session.scalars(query), key=_is_working)
+    hooks = sorted(session.scalars(_CALLBACKS, {"ids": list(access)}), key=_is_working)
     agents = load_active_agents(session, {hook.agent_id for hook in hooks})
     for hook in hooks:
         for project in list_callback_projects(agents.get(hook.agent_id), hook):
@@ -296,6 +293,10 @@ def _is_working(hook: Callback) -> bool:
     return hook.status is CallbackStatus.ACTIVE and not hook.failures
 
 
+_CALLBACKS = callbacks.select_callbacks().where(
+    Callback.agent_id.in_(bindparam("ids", expanding=True)),
+    Callback.status.not_in(("rejected", "removed")),
+)
 _EVENT = InboxEvent
 _COLUMNS = lookup.stored_columns(StoredRow, *rows.INBOX_TABLES)
 _EVENTS_BY_ID = rows.join_content(rows.select_by_event_id(*_COLUMNS)).where(

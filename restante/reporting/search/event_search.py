@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Subquery, select, union_all
+from sqlalchemy import ColumnElement, Subquery, bindparam, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -249,7 +249,7 @@ def load_events(
         return []
     ids, rows = [key.id for key in keys], dict[bytes, ListedRow]()
     if filters.status is not Status.SCHEDULED:
-        arrived = session.execute(_EVENTS.where(InboxEvent.event_id.in_(ids)))
+        arrived = session.execute(_EVENTS, {"ids": ids})
         rows = {row.event_id: ListedRow(*row) for row in arrived}
     if missing := [event_id for event_id in ids if event_id not in rows]:
         scheduled = select(*SCHEDULED_COLUMNS).where(ScheduledEvent.event_id.in_(missing))
@@ -257,4 +257,6 @@ def load_events(
     return build_events(session, [rows[key.id] for key in keys if key.id in rows])
 
 
-_EVENTS = join_content(select_by_event_id(*INBOX_COLUMNS))
+_EVENTS = join_content(select_by_event_id(*INBOX_COLUMNS)).where(
+    InboxEvent.event_id.in_(bindparam("ids", expanding=True))
+)

@@ -9,10 +9,11 @@ from __future__ import annotations
 import threading
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import accumulate
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from sqlalchemy.orm import Session
@@ -95,6 +96,15 @@ class ActivityCounts:
         """
         totals = list(accumulate(self.latencies))
         return bisect_left(totals, totals[-1] * percent / 100) if totals[-1] else None
+
+
+def sum_counters(items: Iterable[Any], **others: Any) -> ActivityCounts:
+    """Return the totals of rows or counts that have the `COUNTER_COLUMNS`, with any other fields."""
+    totals = map(sum, zip(*map(_get_counters, items), strict=True))
+    return ActivityCounts(**dict(zip(COUNTER_COLUMNS, totals, strict=False)), **others)
+
+
+_get_counters = attrgetter(*COUNTER_COLUMNS)
 
 
 class CounterKey(NamedTuple):

@@ -17,8 +17,8 @@ from typing import Any
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.models.stats import COUNTER_COLUMNS, InboxHistory
-from restante.reporting.stats.counters import ActivityCounts
+from restante.models.stats import InboxHistory
+from restante.reporting.stats.counters import sum_counters
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.reporting.stats.slots import (
     QUARTER_HOUR,
@@ -91,8 +91,7 @@ def read_inbox_history(
         if at >= since:
             sampled_at = sample_times.get(at)
             sample = DepthSample(sampled_at, sum_depths(depths.values())) if sampled_at else None
-            sums: dict[str, Any] = {n: sum(getattr(r, n) for r in rows) for n in COUNTER_COLUMNS}
-            slots.append(HistorySlot(at, sample, ActivityCounts(**sums)))
+            slots.append(HistorySlot(at, sample, sum_counters(rows)))
     return slots
 
 

@@ -13,12 +13,15 @@ from restante.accounts.admin import AdminCaller
 from restante.models.accounts import Client
 from restante.models.inbox import Inbox
 from restante.permissions.roles import Permission
-from restante.reporting.stats.counters import ActivityCounts
+from restante.reporting.stats.counters import ActivityCounts, sum_counters
 from restante.reporting.stats.depths import EMPTY
 from restante.reporting.stats.inbox_history import read_inbox_history
 from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
 from restante.reporting.stats.tenant_history import DepthSample, HistorySlot, read_tenant_history
 from restante.storage.clock import database_now
+from restante.storage.remembered import remembered
+
+_NOTHING = ActivityCounts()
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +77,14 @@ def load_series(
     now, step = database_now(session), time_range.step
     last = slot_start(now, int(step.total_seconds()))
     first = last - time_range.length + step
-    slots = read_slots(session, admin, scope, time_range.span_seconds, first)
-    if not slots:
+    if not (slots := [s for s in _read_range(session, admin, scope, time_range) if s.at >= first]):
         return []
     steps: dict[datetime, list[HistorySlot]] = {}
     for slot in slots:
         steps.setdefault(slot_start(slot.at, int(step.total_seconds())), []).append(slot)
     began_at = _find_start(session, admin, scope)
     start = slot_start(began_at or first, int(step.total_seconds()))
-    start = min([start, *(slot.at for slot in slots if _has_events(slot))])
+    start = min(start, next((slot.at for slot in slots if _has_events(slot)), start))
     first = max(first, slot_start(start, int(step.total_seconds())))
     # The current step has no sample during its first seconds. That is not a gap.
     count = (last - first) // step
@@ -95,9 +97,17 @@ def load_series(
 def choose_range(session: Session, admin: AdminCaller, scope: HistoryScope) -> str:
     """Return the name of the shortest range that holds the scope's history, up to 24 hours."""
     now = database_now(session)
-    slots = read_slots(session, admin, scope, QUARTER_HOUR, now - RANGES["24h"].length)
+    slots = _read_range(session, admin, scope, RANGES["24h"])
     first_active = next((slot.at for slot in slots if _has_events(slot)), now)
     return next((name for name in ("1h", "6h") if now - first_active <= RANGES[name].length), "24h")
+
+
+@remembered
+def _read_range(
+    session: Session, admin: AdminCaller, scope: HistoryScope, time_range: TimeRange
+) -> list[HistorySlot]:
+    since = database_now(session) - time_range.length
+    return read_slots(session, admin, scope, time_range.span_seconds, since)
 
 
 def read_slots(
@@ -126,11 +136,9 @@ def read_slots(
 
 def sum_counts(periods: Sequence[HistorySlot] | Sequence[ChartPoint]) -> ActivityCounts:
     """Return the total counts of several periods."""
-    total = ActivityCounts()
-    for period in periods:
-        if period.counts is not None:
-            total.add(period.counts)
-    return total
+    counts = [period.counts for period in periods if period.counts is not None]
+    latencies = zip(_NOTHING.latencies, *(each.latencies for each in counts), strict=True)
+    return sum_counters(counts, latencies=list(map(sum, latencies)))
 
 
 def _build_point(at: datetime, slots: Sequence[HistorySlot]) -> ChartPoint:
@@ -140,7 +148,7 @@ def _build_point(at: datetime, slots: Sequence[HistorySlot]) -> ChartPoint:
 
 def _has_events(slot: HistorySlot) -> bool:
     has_depth = slot.sample is not None and slot.sample.depth != EMPTY
-    return has_depth or slot.counts != ActivityCounts()
+    return has_depth or slot.counts != _NOTHING
 
 
 def _find_start(session: Session, admin: AdminCaller, scope: HistoryScope) -> datetime | None:

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
 from restante.context import SessionTimeouts
 from tests.blueprints.console.support.browser import signed_in
 from tests.support.paths import ROOT
-from tests.support.world import World
+from tests.support.world import World, verbs
 
 TEMPLATES = ROOT / "templates" / "console"
 
@@ -23,3 +28,26 @@ def test_polling_does_not_extend_the_session(world: World) -> None:
     world.pass_time(SessionTimeouts().idle.total_seconds() / 2 + 1)
     response = browser.get("/quarantine", headers=headers)
     assert (response.status_code, response.headers["HX-Redirect"]) == (401, "/sign-in")
+
+
+def test_page_opens_while_another_process_holds_the_write_lock(world: World) -> None:
+    browser, bob = signed_in(world), world.agent("acme", "bob", verbs("main"))
+    bob.publish(bob)
+    with closing(sqlite3.connect(str(world.state.database.engine.url.database))) as other:
+        other.execute("BEGIN IMMEDIATE")
+        assert browser.get(f"/inboxes/{bob.id}").status_code == 200
+
+
+def test_inbox_page_reads_the_time_and_the_projects_once(
+    world: World, record_statements: Callable[[], Any]
+) -> None:
+    browser, bob = signed_in(world), world.agent("acme", "bob", verbs("main"))
+    for _ in range(3):
+        bob.publish(bob)
+    bob.claim(limit=1)
+    with record_statements() as statements:
+        browser.get(f"/inboxes/{bob.id}", headers={"HX-Trigger": "poll", "HX-Request": "true"})
+    assert sum("restante_now" in str(sql) and "FROM" not in str(sql) for sql in statements) <= 2
+    assert (
+        sum("FROM restante_project WHERE" in " ".join(str(sql).split()) for sql in statements) == 1
+    )

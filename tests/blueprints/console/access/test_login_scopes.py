@@ -125,7 +125,7 @@ def test_claimable_projects_need_a_grant_and_a_live_credential(setup: ScopeSetup
     run = setup.world.state.database.run
 
     def find(session: Session) -> set[str]:
-        ids = load_claimable_projects(session, tenant_id, [agent_id])[agent_id]
+        ids = load_claimable_projects(session, tenant_id, (agent_id,))[agent_id]
         return {slug for slug, each in load_projects(session, tenant_id).items() if each.id in ids}
 
     assert run(find) == {"main"}
