@@ -9,7 +9,8 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -27,6 +28,8 @@ log = logging.getLogger("restante.callbacks")
 SHUTDOWN_SECONDS = 2.0
 """How long a loop that stops waits for its open requests, before it releases their events."""
 DATABASE_RETRY_SECONDS = 0.5
+GATHER_SECONDS = 0.02
+"""How long after their start the requests of a backlog wait for each other, to share a commit."""
 
 StartThread = Callable[[Callable[[], None]], None]
 
@@ -77,12 +80,15 @@ class DeliveryLoop:
                 # the next exchange from settling an event twice.
                 self._woken.wait(DATABASE_RETRY_SECONDS)
                 continue
+            started_at = time.monotonic()
             for request in step.requests:
                 self._start(request)
             if not self.requests:
                 return
             self._is_full = step.is_full
             self._woken.wait(max(0, min(step.wait_seconds, self._stops_at - self._sender.clock())))
+            if step.is_full:
+                self._wait_for_others(step.requests, until=started_at + GATHER_SECONDS)
 
     def wake(self) -> None:
         """Make the loop claim, because an event has become claimable."""
@@ -93,6 +99,14 @@ class DeliveryLoop:
         """Start no more requests, and make `run` return within `SHUTDOWN_SECONDS`."""
         self._stops_at = min(self._stops_at, self._sender.clock() + SHUTDOWN_SECONDS)
         self._woken.set()
+
+    def _wait_for_others(self, started: Sequence[Request], *, until: float) -> None:
+        """Let the requests that started together share an exchange, if their endpoint is fast."""
+        while self._stops_at == math.inf and (seconds := until - time.monotonic()) > 0:
+            self._woken.clear()
+            if all(request.is_finished for request in started):
+                return
+            self._woken.wait(seconds)
 
     def _exchange(self) -> NextStep:
         """Store the finished requests, and remove them from `requests`."""
