@@ -94,9 +94,10 @@ def load_project(session: Session, project_id: bytes) -> CachedProject:
 
 
 def _build_cached(row: tuple[Any, ...]) -> CachedProject:
-    backoff = json.loads(row[-1]) if row[-1] else None
+    project_id, slug, max_hops, keep_seconds, max_attempts, text = row
+    backoff = json.loads(text) if text else None
     delays = (backoff["base_seconds"], backoff["max_seconds"]) if backoff else None
-    return CachedProject(*row[:5], delays)
+    return CachedProject(project_id, slug, max_hops, keep_seconds, max_attempts, delays)
 
 
 def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:

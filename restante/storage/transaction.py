@@ -59,6 +59,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from itertools import count
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
@@ -364,22 +365,21 @@ class Database:
     def read(self, work: Callable[[Session], T]) -> T:
         """Like `run`, for `work` that rarely writes. SQLite takes its write lock only if it does.
 
-        SQLite refuses that write if another has committed since the first read. `work` then runs again.
+        SQLite refuses that write if another has committed since the first read. `work` then runs again,
+        and takes the lock first.
         """
+        if self._sqlite_lock is None:
+            return self.run(work)
+        attempts = count()
 
         def work_without_lock(session: Session) -> T:
-            session.connection(execution_options={"expects_no_write": True})
+            session.connection(execution_options={"expects_no_write": next(attempts) == 0})
             return work(session)
 
-        if self._sqlite_lock is not None:
-            with suppress(DBAPIError, RetryTransaction, StaleDataError):
-                with self._gate():
-                    result, session = self._run_with_retries(
-                        work_without_lock, delivery=False, wait=False
-                    )
-                _run_after_commit(session)
-                return result
-        return self.run(work)
+        with self._gate():
+            result, session = self._run_with_retries(work_without_lock, delivery=False, wait=True)
+        _run_after_commit(session)
+        return result
 
     def _run_postponed(
         self,

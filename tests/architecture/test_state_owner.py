@@ -25,8 +25,8 @@ OWNERS = {
     "restante_server/leak_test/schema_checks.py",
 }
 OTHER_COLUMNS = {
-    "restante/erasure/agents.py": "the ordering key",
-    "restante/erasure/events.py": "the content, the ordering key and the counts of steps",
+    "restante/erasure/content.py": "the content of a scheduled event",
+    "restante/erasure/events.py": "the ordering key and the counts of steps",
     "restante/inbox/state/deliver_now.py": "the time of a scheduled event",
     "restante/inbox/leasing/settle.py": "the end of a renewed lease",
     "restante/inbox/publishing/supersede.py": "superseded",

@@ -100,7 +100,7 @@ class ActivityCounts:
 
 def sum_counters(items: Iterable[Any], **others: Any) -> ActivityCounts:
     """Return the totals of rows or counts that have the `COUNTER_COLUMNS`, with any other fields."""
-    totals = map(sum, zip(*map(_get_counters, items), strict=True))
+    totals: Iterable[Any] = map(sum, zip(*map(_get_counters, items), strict=True))
     return ActivityCounts(**dict(zip(COUNTER_COLUMNS, totals, strict=False)), **others)
 
 
