@@ -38,6 +38,7 @@ from restante.permissions.scopes import (
 from restante.permissions.token_scopes import expand_grants, resolve_login_scopes
 from restante.storage.loading import insert_many
 from restante.storage.pagination import Page, fetch_page
+from restante.storage.statements import CompiledStatement
 from restante.storage.text import contains_text
 
 MAX_GRANTS = 200
@@ -369,19 +370,21 @@ def load_grants_by_principal(
     """Return the current grants of several principals, by id."""
     grants: defaultdict[bytes, set[str]] = defaultdict(set)
     if ids:
-        rows = session.execute(
-            select(GrantedScope.principal_id, GrantedScope.scope)
-            # Without statistics, MySQL would scan all grants. The join makes it look up each id.
-            .join_from(Client, GrantedScope, GrantedScope.principal_id == Client.principal_id)
-            .where(Client.principal_id.in_(sorted(ids)))
-            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")
-        )
-        for principal_id, scope in rows:
+        for principal_id, scope in _GRANTS_OF_MANY.rows(session, {"ids": sorted(ids)}):
             grants[principal_id].add(scope)
     texts = {id_: frozenset(grants[id_]) for id_ in ids}
     parsed = {each: parse_scopes(each) for each in set(texts.values())}
     return {id_: parsed[texts[id_]] for id_ in ids}
+
+
+_GRANTS_OF_MANY = CompiledStatement(
+    select(GrantedScope.principal_id, GrantedScope.scope)
+    # Without statistics, MySQL would scan all grants. The join makes it look up each id.
+    .join_from(Client, GrantedScope, GrantedScope.principal_id == Client.principal_id)
+    .where(Client.principal_id.in_(bindparam("ids", expanding=True)))
+    .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+    .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")
+)
 
 
 def has_grant(slugs: Iterable[str], actions: Sequence[ScopeAction]) -> ColumnElement[bool]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
+from functools import cache
 from typing import Any
 
 from sqlalchemy import Select, or_, select
@@ -265,6 +266,7 @@ def _audit(
     admin.record(session, action, client.public_id, reason=reason)
 
 
+@cache
 def _select_credentials() -> Select[Credential]:
     return select(Credential).outerjoin(Credential.login).options(contains_eager(Credential.login))
 

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
+from restante.accounts.grants import load_grants_by_principal
 from restante.accounts.projects import load_projects
-from restante.models.accounts import Client, GrantedScope, PrincipalKind
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.callbacks import Callback, CallbackMode
 from restante.permissions.principal import CachedProject, Principal
-from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
+from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.permissions.token_scopes import expand_grants
 from restante.storage.statements import CompiledStatement
 
@@ -41,13 +41,13 @@ def load_active_agents(session: Session, agent_ids: Collection[bytes]) -> dict[b
     """Return those of the agents that are active, with the granted scopes that callbacks use."""
     if not agent_ids:
         return {}
-    values = {"ids": sorted(agent_ids)}
-    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
-    for agent_id, text in _GRANTS.rows(session, values):
-        scope = parse_scope(text)
-        if isinstance(scope, ProjectScope) and scope.action in _DELIVERY_ACTIONS:
-            grants[agent_id].add(scope)
-    rows = _ACTIVE_AGENTS.rows(session, values)
+    grants = {
+        agent_id: [
+            s for s in scopes if isinstance(s, ProjectScope) and s.action in _DELIVERY_ACTIONS
+        ]
+        for agent_id, scopes in load_grants_by_principal(session, agent_ids).items()
+    }
+    rows = _ACTIVE_AGENTS.rows(session, {"ids": sorted(agent_ids)})
     projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
     return {
         row.principal_id: Principal(
@@ -73,9 +73,6 @@ class _AgentRow(NamedTuple):
 
 
 _IDS: Any = bindparam("ids", expanding=True)
-_GRANTS = CompiledStatement(
-    select(GrantedScope.principal_id, GrantedScope.scope).where(GrantedScope.principal_id.in_(_IDS))
-)
 _ACTIVE_AGENTS = CompiledStatement(
     select(*Client.__table__.c[_AgentRow._fields]).where(
         Client.principal_id.in_(_IDS), Client.status == "active"

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import make_dataclass
 from datetime import datetime
 from typing import Any
 
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.models.stats import InboxHistory
+from restante.models.stats import COUNTER_COLUMNS, InboxHistory
 from restante.reporting.stats.counters import sum_counters
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.reporting.stats.slots import (
@@ -33,6 +34,7 @@ from restante.reporting.stats.tenant_history import (
     HistorySlot,
     read_sample_times,
 )
+from restante.storage.statements import CompiledStatement
 
 
 def write_depth_history(session: Session, at: datetime, inboxes: Sequence[InboxDepth]) -> int:
@@ -72,16 +74,15 @@ def read_inbox_history(
 
     Slots in which nothing was sampled or counted are omitted.
     """
-    query = select(InboxHistory.__table__).where(
-        InboxHistory.recipient_id == recipient_id,
-        InboxHistory.span_seconds == span_seconds,
-        InboxHistory.slot_at >= slot_start(since, QUARTER_HOUR),
-    )
-    if project_id is not None:
-        query = query.where(InboxHistory.project_id == project_id)
+    values = {
+        "recipient": recipient_id,
+        "span": span_seconds,
+        "since": slot_start(since, QUARTER_HOUR),
+    }
     rows_by_slot: defaultdict[datetime, list[Any]] = defaultdict(list)
-    for row in session.execute(query):
-        rows_by_slot[row.slot_at].append(row)
+    for row in _SLOTS.rows(session, values):
+        if project_id in (None, row.project_id):
+            rows_by_slot[row.slot_at].append(row)
     sample_times = read_sample_times(session, tenant_id, span_seconds=span_seconds, since=since)
     depths_by_quarter: defaultdict[datetime, dict[bytes, Depth]] = defaultdict(dict)
     slots = []
@@ -95,6 +96,15 @@ def read_inbox_history(
     return slots
 
 
+_SLOT_FIELDS = ("slot_at", "project_id", "sampled_at", *Depth._fields, *COUNTER_COLUMNS)
+_SLOTS: CompiledStatement[Any] = CompiledStatement(
+    select(*InboxHistory.__table__.c[_SLOT_FIELDS]).where(
+        InboxHistory.recipient_id == bindparam("recipient"),
+        InboxHistory.span_seconds == bindparam("span"),
+        InboxHistory.slot_at >= bindparam("since"),
+    ),
+    make_dataclass("SlotRow", _SLOT_FIELDS, slots=True),
+)
 _LAST_WRITTEN = select(InboxHistory.__table__).where(
     InboxHistory.recipient_id.in_(bindparam("recipients", expanding=True)),
     InboxHistory.span_seconds == TWO_HOURS,
