@@ -25,6 +25,7 @@ CHART = ROOT / "docs/images/performance.svg"
 CALLBACK_SCENARIOS = ("callback_wake", "callback_idle", "callback_hanging", "callback_timeouts")
 SCENARIOS = (
     "alternatives",
+    "jobs",
     "worker",
     "steps",
     "outbox_and_callback",
@@ -75,9 +76,8 @@ def build_files(results: Results) -> dict[Path, str]:
         "idle": format_block(format_idle, "idle"),
         "month": format_block(format_month, "month"),
         "conditions": _join_blocks(*map(format_conditions, _group_by_machine(results))),
+        "jobs": format_block(format_jobs, "jobs"),
     }
-    if "jobs" in results:  # Older result files do not have this scenario.
-        blocks["jobs"] = format_block(format_jobs, "jobs")
 
     def fill(match: re.Match[str]) -> str:
         start, name, end = match.groups()
