@@ -66,7 +66,7 @@ export class StepBatcher {
       if (renew.length > 1 && mayBeOneStep) return [];
       throw error;
     } finally {
-      ended.abort();
+      ended.abort("ended"); // Without a reason, this would build an exception.
     }
   }
 }

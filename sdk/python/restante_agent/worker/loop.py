@@ -182,6 +182,7 @@ class Worker:
             runtime.start,
             runtime.call_from_anywhere,
             lease_seconds=config.lease_seconds,
+            is_async=runtime.is_async,
         )
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()

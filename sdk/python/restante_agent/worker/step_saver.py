@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextvars import Context
 
 from restante_agent import errors
+from restante_agent._internal.event_loops import is_in_task
 from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi, run_blocking
 from restante_agent.types import Step, StopReason
@@ -29,10 +31,12 @@ class StepSaver(StepStore):
         call_from_anywhere: Callable[[Callable[[], None]], None],
         *,
         lease_seconds: int,
+        is_async: bool,
     ) -> None:
         self._batcher = StepBatcher(client.with_options(max_retries=0))
         self._state, self._renewer, self._lease_seconds = state, renewer, lease_seconds
         self._start, self._call_from_anywhere = start, call_from_anywhere
+        self._is_async = is_async
 
     def is_ready(self, delivery: WorkerDelivery) -> bool:
         return delivery.lease_remaining_ms > 0
@@ -64,6 +68,8 @@ class StepSaver(StepStore):
 
         if self._state.closed:  # The event loop may be gone.
             start_job()
+        elif not self._is_async and not is_in_task():  # Nothing can cancel the caller's thread.
+            Context().run(run_blocking, job())
         else:
             self._call_from_anywhere(start_job)
 
