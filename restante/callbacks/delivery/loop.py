@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import math
 import threading
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -80,7 +79,7 @@ class DeliveryLoop:
                 # the next exchange from settling an event twice.
                 self._woken.wait(DATABASE_RETRY_SECONDS)
                 continue
-            started_at = time.monotonic()
+            started_at = self._sender.clock()
             for request in step.requests:
                 self._start(request)
             if not self.requests:
@@ -102,11 +101,10 @@ class DeliveryLoop:
 
     def _wait_for_others(self, started: Sequence[Request], *, until: float) -> None:
         """Let the requests that started together share an exchange, if their endpoint is fast."""
-        while self._stops_at == math.inf and (seconds := until - time.monotonic()) > 0:
+        while self._stops_at == math.inf and (seconds := until - self._sender.clock()) > 0:
             self._woken.clear()
-            if all(request.is_finished for request in started):
+            if all(request.is_finished for request in started) or not self._woken.wait(seconds):
                 return
-            self._woken.wait(seconds)
 
     def _exchange(self) -> NextStep:
         """Store the finished requests, and remove them from `requests`."""
