@@ -86,7 +86,7 @@ class DeliveryLoop:
                 return
             self._is_full = step.is_full
             self._woken.wait(max(0, min(step.wait_seconds, self._stops_at - self._sender.clock())))
-            if step.is_full:
+            if step.is_full and any(request.is_finished for request in step.requests):
                 self._wait_for_others(step.requests, until=started_at + GATHER_SECONDS)
 
     def wake(self) -> None:
