@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pydantic import AliasChoices, BaseModel, Field, create_model
+from pydantic import BaseModel, Field, create_model
 from sqlalchemy.orm import Session
 
 from restante.inbox.reading.event_filter import (
@@ -14,26 +14,14 @@ from restante.inbox.reading.event_filter import (
     parse_filter,
 )
 
-_FORMER_NAMES = {"recipient": ["recipient_id"], "sender": ["producer"]}
-"""Existing scripts send these. The OpenAPI document lists only the current names."""
-
 
 def declare_filters(allowed: FilterSet) -> Any:
     """Return a base model that has an optional text field for each filter. It rejects a null."""
     fields: dict[str, Any] = {
-        name: (str, _declare_field(name, text)) for name, text in allowed.descriptions.items()
+        name: (str, Field(None, min_length=1, max_length=MAX_VALUE_LENGTH, description=text))
+        for name, text in allowed.descriptions.items()
     }
     return create_model("FilterFields", **fields)
-
-
-def _declare_field(name: str, description: str) -> Any:
-    return Field(
-        None,
-        min_length=1,
-        max_length=MAX_VALUE_LENGTH,
-        description=description,
-        validation_alias=AliasChoices(name, *_FORMER_NAMES.get(name, ())),
-    )
 
 
 def read_filter(

@@ -42,11 +42,7 @@ _SIGN_AGAIN_REMEDY = (
 )
 _TOKEN_KEY_REMEDY = (
     "Sign the request with the `signing_key_id` and `signing_key` that `POST /oauth/token` returned "
-    "with its access token, and retry. Each token has its own key. If you use an SDK, upgrade it."
-)
-_OLD_SDK_DETAIL = (
-    "The signing-keys endpoints no longer exist. Upgrade the SDK, or sign with the `signing_key_id` "
-    "and `signing_key` that POST /oauth/token returns with each access token."
+    "with its access token, and retry. Each token has its own key."
 )
 _UNKNOWN_PATH_DETAIL = (
     "The server has nothing at this path. /llms.txt shows the main requests and links to the "
@@ -312,9 +308,7 @@ def handle_http_exception(error: HTTPException) -> Response:
     if isinstance(error, RequestEntityTooLarge):
         return problem_response(BodyTooLarge(), request)
     if error.code == 404:
-        is_old_sdk = request.path.startswith("/api/v1/agents/") and "/signing-keys" in request.path
-        detail = _OLD_SDK_DETAIL if is_old_sdk else _UNKNOWN_PATH_DETAIL
-        return problem_response(errors.NotFound(detail), request)
+        return problem_response(errors.NotFound(_UNKNOWN_PATH_DETAIL), request)
     if error.code == 400:
         detail = "The server could not read the request. Check that the body is complete."
         return problem_response(MalformedJson(detail), request)

@@ -157,7 +157,7 @@ def _erase_from_notice(session: Session, notice: LocatedEvent[StoredRow]) -> Non
     """Erase what a delivery report has copied, but still let it reach its recipient."""
     payload = lookup.get_event(session, notice.event_id, RowWithPayload).row.payload
     envelope = orjson.loads(notice.row.envelope)
-    # The `unread_escalation` events of older versions are notices too, but have no outcome.
+    # Stored events of the type `unread_escalation` are notices too, but have no outcome.
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:
         payload = reports.without_outcome(payload, reason=ERASED)
     if notice.table == "agent_inbox":  # Its handler can still save new steps.

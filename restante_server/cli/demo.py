@@ -7,36 +7,28 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.grants import add_grants, get_grants
-from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, get_tenant
-from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action
+from restante.audit.entries import IN_PROCESS
 from restante.callbacks.secrets import generate_secret
 from restante.errors import NotFound
-from restante.ids import Prefix, encode_id
 from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.members.accounts import create_member, get_member_by_email
 from restante.members.links import create_link
 from restante.models.accounts import PrincipalKind
-from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Role
 from restante.operations.instance_dir import write_private
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import (
     DEFAULT_AGENT_ACTIONS,
-    ProjectScope,
     ScopeAction,
     TenantScope,
-    parse_scopes,
 )
 from restante.questions.inboxes import create_approvals_inbox
 from restante.storage.transaction import Database
@@ -67,22 +59,15 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
     files = folder / "demo-agent.env", folder / "demo-producer.env"
     clients = database.run(_create_demo_tenant)
     if clients is not None:
-        for file, client in zip(files, clients, strict=True):
+        extras = {"RESTANTE_CALLBACK_SECRET": generate_secret()}, {}
+        for file, client, extra in zip(files, clients, extras, strict=True):
             variables = build_client_variables(url, client.public_id, client.client_secret)
-            _write_env_file(file, variables)
+            _write_env_file(file, variables | extra)
     elif not all(file.exists() for file in files):
         return None
     for file in files:
         _update_url(file, url)
-    database.run(_add_approvals_inbox)
-    demo = Demo(*files)
-    variables = _read_env_file(demo.agent_file)
-    if "RESTANTE_CALLBACK_SECRET" not in variables:
-        database.run(_grant_callback_scope)
-        _write_env_file(
-            demo.agent_file, variables | {"RESTANTE_CALLBACK_SECRET": generate_secret()}
-        )
-    return demo
+    return Demo(*files)
 
 
 def create_demo_link(database: Database, url: str) -> str:
@@ -124,31 +109,8 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
         payload=FIRST_EVENT,
     )
     publish(session, author, [first])
+    create_approvals_inbox(session, tenant.id, IN_PROCESS)
     return agent, producer
-
-
-def _add_approvals_inbox(session: Session) -> None:
-    """Create the question inbox. This runs at every start, because an older demo lacks it."""
-    create_approvals_inbox(session, get_tenant(session, TENANT).id, IN_PROCESS)
-
-
-def _grant_callback_scope(session: Session) -> None:
-    """Add the scope that an older demo's agent lacks, unless an admin has changed its grants."""
-    tenant_id = get_tenant(session, TENANT).id
-    agent_id = find_agent_id_by_name(session, tenant_id, AGENT)
-    scope = ProjectScope(PROJECT, ScopeAction.CALLBACK)
-    if agent_id is None or get_grants(session, agent_id) != parse_scopes(GRANTS) - {scope}:
-        return
-    target = encode_id(Prefix.AGENT, agent_id)
-    changes = select(AuditEntry.number).filter_by(
-        chain_id=tenant_id, target=target, action=Action.GRANT_ASSIGN.value
-    )
-    revocations = changes.where(AuditEntry.reason.startswith("removed: "))
-    if session.scalar(revocations.limit(1)) is None:
-        add_grants(session, agent_id, [scope])
-        record(
-            session, tenant_id, IN_PROCESS, Action.GRANT_ASSIGN, target, reason=f"added: {scope}"
-        )
 
 
 def _write_env_file(file: Path, variables: dict[str, str]) -> None:

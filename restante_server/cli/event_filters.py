@@ -11,16 +11,12 @@ from restante.accounts.admin import AdminCaller
 from restante.inbox.reading.event_filter import EventFilter, FilterSet, parse_filter
 from restante_server.cli.base import Callback, combine_options
 
-_FORMER_OPTIONS = {"recipient": ["--agent"], "sender": ["--producer"]}
-"""Existing scripts pass these."""
-
 
 def filter_options(allowed: FilterSet) -> Callable[[Callback], Callback]:
     """Return a decorator that adds an option for each filter."""
     options = [
         click.option(
             f"--{name.replace('_', '-')}",
-            *_FORMER_OPTIONS.get(name, ()),
             metavar="VALUE",
             multiple=True,
             callback=_reject_repeats,

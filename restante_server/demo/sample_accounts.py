@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -22,7 +21,6 @@ from restante.auth.credentials import rotate_secret
 from restante.callbacks.registration.manage import remove_agent_callbacks
 from restante.callbacks.secrets import generate_secret
 from restante.models.accounts import ClientStatus, PrincipalKind
-from restante.models.callbacks import Callback
 from restante.models.members import Member
 from restante.models.types import not_null
 from restante.permissions.scopes import parse_scopes
@@ -39,10 +37,6 @@ _AGENTS = {
     "indexer": (["read"], "Starts to work when you grant it the claim scope."),
     "reviewer": (["read", "claim", "publish"], "Asks you to approve each review."),
     "shipping": (["read", "claim", "callback"], "Gets its events when you approve its callback."),
-}
-_OBSOLETE_URLS = {
-    "sample-shipping": "https://shipping.example/events",
-    "sample-crm": "https://crm.example/events",
 }
 
 
@@ -103,13 +97,3 @@ def are_in_database(session: Session, accounts: SampleAccounts) -> bool:
     """Return whether the accounts exist. The database may have been deleted or restored."""
     tenant_id, shop_id = get_tenant(session, TENANT).id, accounts["agents"]["shop"]["client_id"]
     return find_client(session, tenant_id, PrincipalKind.AGENT, shop_id) is not None
-
-
-def remove_obsolete_callbacks(session: Session) -> None:
-    """Remove the sample callbacks of an older version, which can never be approved."""
-    tenant_id = get_tenant(session, TENANT).id
-    for name, url in _OBSOLETE_URLS.items():
-        agent_id = find_agent_id_by_name(session, tenant_id, name)
-        urls = select(Callback.url).filter_by(agent_id=agent_id, removed_at=None)
-        if agent_id is not None and set(session.scalars(urls)) == {url}:
-            remove_agent_callbacks(session, tenant_id, agent_id)

@@ -29,7 +29,6 @@ from restante_server.demo.sample_accounts import (
     SampleAccounts,
     are_in_database,
     create_sample_accounts,
-    remove_obsolete_callbacks,
 )
 
 PROGRAM = Path(__file__).with_name("sample_agents.py")
@@ -77,10 +76,7 @@ class SampleProcess:
 
     def resume(self, database: Database) -> None:
         """Start the program if the sample data was loaded before this web process started."""
-        accounts = database.run(self._find_accounts)
-        if accounts is None:
-            database.run(remove_obsolete_callbacks)
-        else:
+        if (accounts := database.run(self._find_accounts)) is not None:
             self._start(accounts)
 
     def stop(self) -> None:

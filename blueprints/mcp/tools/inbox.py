@@ -62,7 +62,7 @@ def claim(
 def claim_answered(context: ToolContext, question_id: str) -> Result | None:
     """Claim and describe the task that has waited for a question, or return None if that fails."""
     options = context.options
-    # A proxy passes a claim ID if it will renew the lease. Earlier versions did so only for `claim`.
+    # A proxy passes a claim ID if it will renew the lease. Without one, the lease would run out.
     is_proxy = options.max_held is not None
     if context.request.is_client_gone() or (is_proxy and options.claim_id is None):
         return None

@@ -29,7 +29,6 @@ SERVER_TYPES = frozenset(
         "memory_update",
         WORK_ASSIGNMENT,
         "callback_suspended",
-        "unread_escalation",  # No longer sent, but existing handlers may still trust it.
         A2A_REQUEST,
         # A callback's receiver tells these control messages from events by their type.
         "callback_challenge",

@@ -203,11 +203,8 @@ export class FileState {
   /** Return a slot's default name and its earlier names. The name is saved first, so that a crash cannot lose it. */
   async #nameSlot(slot) {
     const file = `consumer-${slot}.names`;
-    const isNewDirectory = !existsSync(this.#path(INSTALLATION_FILE));
-    const plainName = `${await this.#installationId()}-${slot}`;
-    const name = addHostName(plainName);
-    // An older SDK wrote no such file, and its names had no host.
-    const text = await readFile(this.#path(file), "utf8").catch(() => (isNewDirectory ? "" : plainName));
+    const name = addHostName(`${await this.#installationId()}-${slot}`);
+    const text = await readFile(this.#path(file), "utf8").catch(() => "");
     const saved = text.split("\n").filter(Boolean);
     const save = (names) => this.#writeAtomically(file, `${names.join("\n")}\n`);
     if (!saved.includes(name)) await save([...saved, name]);

@@ -94,12 +94,6 @@ def test_key_is_only_in_the_uncached_token_response(
     assert [text for text in texts if key.removeprefix("rstk_") in text] == []
 
 
-def test_old_sdk_is_told_to_upgrade(alice: Caller) -> None:
-    response = alice.post("A/signing-keys", {})
-    assert problem(response) == (404, "not-found")
-    assert "Upgrade the SDK" in response.json["detail"]
-
-
 def test_key_works_on_a_server_that_already_has_the_next_secret_key(
     world: World, alice: Caller, settings: dict[str, object]
 ) -> None:

@@ -26,7 +26,6 @@ RESERVED = [
     "callback_challenge",
     "callback_test",
     "inbox_updated",
-    "unread_escalation",
     "a2a.request",
     "restante.anything",
 ]

@@ -175,15 +175,3 @@ def test_wrong_filter_starts_no_job(surfaces: Surfaces) -> None:
     for path, filters in (("/events", {"status": "pending"}), ("/quarantine/events", {})):
         assert surfaces.count_rows(path, filters | {"type": ""}) == 3  # A form's blank field.
         assert surfaces.count_rows(path, filters | {"tpye": "order"}) == 0
-
-
-def test_scripts_with_the_former_names_keep_working(surfaces: Surfaces) -> None:
-    former = {"recipient_id": "alice", "producer": "bob"}
-    for action in ALL:
-        response = surfaces.api.post(f"admin/{action}", {"filter": former, "dry_run": True})
-        assert response.json["total"] == 1
-        both = surfaces.api.post(f"admin/{action}", {"filter": former | {"sender": "alice"}})
-        assert pointers(both) == ["/filter/producer"]
-    listed = surfaces.api.call("GET", "admin/quarantine", query_string=former).json
-    printed = surfaces.cli.json("quarantine list --tenant acme --agent alice --producer bob")
-    assert len(listed["events"]) == len(printed["events"]) == 1

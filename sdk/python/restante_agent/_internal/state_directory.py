@@ -162,13 +162,12 @@ def _reserve_name(directory: Path, requested: str | None) -> tuple[Consumer, Fil
                 f"Another process already uses the consumer name {requested!r}. Choose another."
             )
         return Consumer(requested), lock
-    is_new = not (directory / "installation").exists()
     installation = _get_installation_id(directory)
     for slot in range(MAX_CONSUMERS):
         lock = FileLock(directory / f"slot-{slot}.lock")
         if lock.try_acquire():
             suffix, record = f"{installation}-{slot}", directory / f"slot-{slot}.name"
-            previous = None if is_new else suffix  # Earlier versions had no host, and no record.
+            previous = None
             with suppress(FileNotFoundError):
                 previous = record.read_text(encoding="utf-8", errors="replace")
             return Consumer(f"{_get_host_name()}-{suffix}", previous, record), lock

@@ -152,7 +152,7 @@ test("a default consumer name starts with the host's name, cleaned and cut", asy
 test("a worker recovers the leases of its earlier names, and only then forgets those names", async (t) => {
   const location = newLocation({ agentId: AGENT });
   await mkdir(stateDirectory(location), { recursive: true });
-  await writeFile(join(stateDirectory(location), "installation"), "abc"); // An older SDK has left only this.
+  await writeFile(join(stateDirectory(location), "installation"), "abc");
   const state = await FileState.open(location);
   const fixture = createFixture({ state });
   const { client, inbox } = fixture;
@@ -161,14 +161,14 @@ test("a worker recovers the leases of its earlier names, and only then forgets t
     inbox.requests.length = 0;
     return runUntilEmpty(fixture, () => {});
   };
-  for (const consumer of ["abc-0", "first-abc-0", "second-abc-0"]) {
+  for (const consumer of ["first-abc-0", "second-abc-0"]) {
     inbox.publish();
     await client.claim({ consumer, leaseSeconds: 3600 });
   }
   inbox.before = networkFailure;
   for (const host of ["first", "second"]) await assert.rejects(startOn(host));
   inbox.before = () => null;
-  assert.equal((await startOn("third")).summary.acked, 3);
+  assert.equal((await startOn("third")).summary.acked, 2);
   await startOn("third");
   assert.equal(inbox.count("/claims"), 1);
   await state.close();

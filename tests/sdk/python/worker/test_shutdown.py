@@ -45,9 +45,8 @@ def test_inherited_lease_is_released_as_a_failed_attempt(
     assert inbox.rows[known].generation == 1
 
 
-@pytest.mark.parametrize("predecessor", ["had another host name", "had no host name"])
 def test_renamed_worker_recovers_the_leases_of_its_predecessor(
-    server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, predecessor: str
+    server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     inbox, agent = server.inbox, make_agent(server, noop_handler, tmp_path)
 
@@ -56,12 +55,7 @@ def test_renamed_worker_recovers_the_leases_of_its_predecessor(
         agent.run(until_empty=True)
         return claim_requests(inbox)[-1]["consumer"]
 
-    if predecessor == "had no host name":
-        agent.state_dir.mkdir()
-        (agent.state_dir / "installation").write_text("0123456789ab")
-        name = "0123456789ab-0"
-    else:
-        name = run_on("first")
+    name = run_on("first")
     row = inbox.rows[inbox.publish()]
     Client(server.url, AGENT, SECRET).claim(consumer=name, lease_seconds=3600)
     inbox.before = lambda _, path, __: problem(404, "not-found") if "/claims" in path else None
