@@ -38,6 +38,7 @@ from restante.accounts.tenants import MAX_PENDING
 from restante.context import SessionTimeouts
 from restante.egress import policy
 from restante.egress.connection import create_tls_context, parse_proxy
+from restante.hosts import is_loopback
 from restante.members import oidc_settings
 from restante.operations.instance_dir import describe_unusable_folder
 from restante.storage.url import check_database_url, parse_database_url
@@ -472,14 +473,6 @@ def _get_choices(field: str) -> tuple[str, ...]:
 
 def _quote(text: str, limit: int = MAX_SHOWN_CHARACTERS) -> str:
     return repr(text if len(text) <= limit else f"{text[:limit]}…")
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether `host` is `localhost` or a loopback IP address."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def warn_about_unknown_variables() -> None:

@@ -11,8 +11,9 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.egress.errors import EgressRefused
-from restante.egress.url import Target, is_loopback_name, parse_url
+from restante.egress.url import parse_url
 from restante.errors import ValidationFailed
+from restante.hosts import is_loopback
 from restante.models.accounts import Tenant
 from restante.storage.transaction import Database
 
@@ -56,7 +57,7 @@ def _origin_error(text: str) -> str | None:
         target = parse_url(text)
     except EgressRefused as error:
         return f"is not a valid origin ({error.note}). {_FORMAT_HINT}"
-    if target.scheme == "http" and not _is_loopback(target):
+    if target.scheme == "http" and not is_loopback(target.host):
         return (
             "must start with https://. Only loopback origins, such as http://localhost:3000, can "
             "use http://"
@@ -65,12 +66,6 @@ def _origin_error(text: str) -> str | None:
     if text != origin:
         return f"must match the Origin header that browsers send, with no path. Use {origin}"
     return None
-
-
-def _is_loopback(target: Target) -> bool:
-    return is_loopback_name(target.host) or (
-        target.literal is not None and target.literal.is_loopback
-    )
 
 
 class AllowedOrigins:

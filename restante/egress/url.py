@@ -16,6 +16,7 @@ import idna
 
 from restante.egress.addresses import MAPPED, Address, unmap_ipv4
 from restante.egress.errors import BlockReason, EgressRefused
+from restante.hosts import is_loopback
 
 MAX_HOST_LENGTH = 253  # RFC 1035 section 2.3.4, for the text form without a trailing dot.
 _LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
@@ -89,11 +90,6 @@ def is_single_label(host: str) -> bool:
 def is_private_name(host: str) -> bool:
     """Return whether a name is meant for use within one machine or network."""
     return host.rpartition(".")[2] in PRIVATE_SUFFIXES
-
-
-def is_loopback_name(host: str) -> bool:
-    """Return whether a name always means this machine (RFC 6761 section 6.3)."""
-    return host == "localhost" or host.endswith(".localhost")
 
 
 def _describe_invalid_label(label: str) -> str:
@@ -175,7 +171,7 @@ class Target:
     @property
     def is_loopback(self) -> bool:
         """Whether the host means this machine, without a DNS lookup."""
-        return is_loopback_name(self.host) or (
+        return is_loopback(self.host) or (
             self.literal is not None and is_local_address(self.literal)
         )
 

@@ -7,7 +7,6 @@ Error messages continue a sentence that starts with the setting's name, and neve
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from dataclasses import dataclass, field
 from urllib.parse import unquote, unquote_plus
@@ -15,6 +14,7 @@ from urllib.parse import unquote, unquote_plus
 from sqlalchemy import URL, make_url
 from sqlalchemy.exc import ArgumentError
 
+from restante.hosts import is_loopback
 from restante.storage.mysql.options import ConnectionOptions, parse_options
 
 DEFAULT_PORT = 3306
@@ -71,7 +71,7 @@ class DatabaseUrl:
     @property
     def is_local(self) -> bool:
         """Whether connections use a Unix socket or a loopback address."""
-        return bool(self.options.unix_socket) or all(_is_loopback(host) for host, _ in self.hosts)
+        return bool(self.options.unix_socket) or all(is_loopback(host) for host, _ in self.hosts)
 
 
 def parse_database_url(text: str) -> DatabaseUrl:
@@ -201,10 +201,3 @@ def _parse_query(text: str) -> dict[str, str]:
         if query.setdefault(name, value) != value:
             raise ValueError("gives two different values for one parameter. Remove one of them")
     return query
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"

@@ -27,6 +27,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.tenants import get_tenant
 from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
+from restante.hosts import is_loopback
 from restante.inbox.state.timers import oldest_due
 from restante.members.oidc_client import OidcProvider, ProviderFailed
 from restante.models.database import DatabaseEpoch
@@ -56,7 +57,6 @@ from restante_server.cli.transactions import is_database_missing
 from restante_server.config import (
     Settings,
     SettingsError,
-    is_loopback,
     load_settings,
 )
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes

@@ -19,9 +19,9 @@ from http.client import HTTPException
 from typing import Any
 from urllib.parse import urlsplit
 
+from restante.hosts import is_loopback
 from restante.operations.self_test import INVALID_TOKEN
 from restante.storage.diagnostics import Finding
-from restante_server.config import is_loopback
 
 TIMEOUT_SECONDS = 10
 FIRST_FRAME_SECONDS = 5

@@ -23,6 +23,7 @@ from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 
 from restante.errors import RestanteError
+from restante.hosts import is_loopback
 from restante.operations import epochs
 from restante.operations.instance_dir import lock_for_serving, require_writable
 from restante.storage import migrate as schema
@@ -43,7 +44,7 @@ from restante_server.cli.transactions import (
     prepare_for_serving,
     require_database,
 )
-from restante_server.config import Settings, SettingsError, is_loopback, load_settings
+from restante_server.config import Settings, SettingsError, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.demo.ports import is_local_only, open_demo_ports
 from restante_server.logs import configure_logging

@@ -12,8 +12,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from restante.egress.policy import SAMPLE_HOST, Policy
+from restante.hosts import is_loopback
 from restante.operations.instance_dir import write_private
-from restante_server.config import Settings, is_loopback
+from restante_server.config import Settings
 
 PORTS_FILE = "demo-ports.txt"
 

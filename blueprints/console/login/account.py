@@ -16,6 +16,7 @@ from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction
 from restante.errors import RateLimited, ValidationFailed
+from restante.hosts import is_loopback
 from restante.member_notifications.channels import delete_channel, find_channel, save_channel
 from restante.member_notifications.messages import UNREACHABLE
 from restante.member_notifications.notifier import TESTS_PER_MINUTE, record_test
@@ -23,7 +24,6 @@ from restante.members.links import create_device_link
 from restante.members.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.members.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.permissions.roles import Permission
-from restante_server.config import is_loopback
 from restante_server.extensions import app_state, make_member_notifier, run_transaction
 
 blueprint = Blueprint("account", __name__)
