@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import AliasPath, BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
@@ -26,6 +26,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import manage
 from restante.sources.secrets import MAX_SECRET_LENGTH
+from restante.sources.summary import summarize_source
 from restante_server.extensions import app_state
 
 router = Router(admin, tag="Sources")
@@ -132,7 +133,7 @@ class UpdateSourceRequest(SourceOptions, _UpdateFields):
 class DeliveryCount(responses.ResponseModel):
     """The deliveries that had one outcome."""
 
-    count: int = Field(validation_alias="deliveries")
+    count: int
     last_at: responses.UtcTimestamp | None
     last_detail: str | None = Field(
         description="The event type of the last delivery, or the error with which it was refused."
@@ -157,7 +158,7 @@ class _SourceFields(responses.ResponseModel):
     source_id: responses.PublicId
     url: str = Field(description="The URL to give to the provider.")
     name: str
-    project: str = Field(validation_alias=AliasPath("project", "slug"))
+    project: str
     recipients: list[str] = Field(description="The IDs of the agents that get the events.")
     scheme: _SchemeName
 
@@ -170,7 +171,13 @@ class Source(SourceOptions, _SourceFields):
     old_secret_expires_at: responses.UtcTimestamp | None = Field(
         description="When the last replaced secret expires. Null if only the current one is valid."
     )
-    deliveries: DeliveryCounts = Field(validation_alias="counts")
+    has_secret: bool = Field(description="Without a secret, every delivery is refused.")
+    deliveries: DeliveryCounts
+    last_delivery_at: responses.UtcTimestamp | None = Field(description="With any outcome.")
+    refused: int = Field(description="The number of refused deliveries, of all causes.")
+    filter_drops_everything: bool = Field(
+        description="Whether `types` has ignored deliveries and accepted none since the last change."
+    )
     created_at: responses.UtcTimestamp
     updated_at: responses.UtcTimestamp
 
@@ -205,6 +212,10 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
     **_SETTINGS_EXAMPLE,
     "old_secret_expires_at": None,
     "deliveries": {o.value: {"count": 0, "last_at": None, "last_detail": None} for o in Outcome},
+    "has_secret": True,
+    "last_delivery_at": None,
+    "refused": 0,
+    "filter_drops_everything": False,
     "created_at": schemas.LATER,
     "updated_at": schemas.LATER,
 }
@@ -297,4 +308,4 @@ def delete_source(session: Session, call: ApiRequest, source_id: str) -> Deleted
 
 
 def _describe(source: SourceModel) -> Source:
-    return Source.of(source, url=source.build_url(app_state().settings.public_url))
+    return Source.of(summarize_source(source, app_state().settings.public_url))

@@ -23,10 +23,11 @@ from restante.models.sources import Outcome, Scheme, Source
 from restante.sources import manage
 from restante.sources import secrets as source_secrets
 from restante.sources.providers import PROVIDERS
+from restante.sources.summary import summarize_source
 from restante.storage.clock import format_timestamp
 from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, get_or_create
-from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
+from restante_server.cli.output import print_notice, print_page, print_result
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import get_admin_caller, run_as_admin
 from restante_server.secret_key import list_command_secret_keys
@@ -39,11 +40,6 @@ TYPE_HELP = (
     "Publish only this event type, such as github.push or 'stripe.invoice.*'. Repeat the option "
     "for more. Deliveries of other types are dropped and cannot be redelivered."
 )
-
-_RECORD_FIELDS = ("source_id", "tenant_id", "project_id", "created_at", "updated_at")
-_SETTINGS = [
-    column.name for column in Source.__table__.columns if column.name not in _RECORD_FIELDS
-]
 
 recipient_option = partial(
     click.option,
@@ -434,18 +430,4 @@ def _describe(found: Source, names: dict[str, str]) -> str:
 
 
 def _serialize(found: Source) -> dict[str, Any]:
-    return {
-        "source_id": found.public_id,
-        "name": found.name,
-        "url": found.build_url(load_public_url()),
-        "scheme": found.scheme,
-        "project": found.project.slug,
-        **serialize_fields(found, *_SETTINGS),
-        **serialize_fields(found, "has_secret", "old_secret_expires_at", "created_at"),
-        **serialize_fields(found, "updated_at", "last_delivery_at", "refused"),
-        "filter_drops_everything": found.filter_drops_everything,
-        "deliveries": {
-            outcome: {"count": count.deliveries} | serialize_fields(count, "last_at", "last_detail")
-            for outcome, count in found.counts.items()
-        },
-    }
+    return summarize_source(found, load_public_url())

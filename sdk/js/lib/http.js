@@ -278,7 +278,7 @@ export function proxyLimitError(sizeBytes) {
  */
 export function parseRetryAfter(headers) {
   const value = (headers.get("retry-after") ?? "").trim();
-  if (/^\d+(\.\d+)?$/.test(value)) return Number(value);
+  if (/^\d{1,9}(\.\d+)?$/.test(value)) return Number(value);
   const seconds = parseHttpDate(value) - serverTime(headers); // This does not depend on the local clock.
   return Number.isFinite(seconds) ? Math.max(0, seconds) : null;
 }

@@ -546,14 +546,15 @@ def parse_retry_after(headers: Mapping[str, str]) -> float | None:
     """
     text = headers.get("retry-after", "").strip()
     try:
-        return max(0.0, float(text))
-    except ValueError:
-        pass
-    try:
+        if _SECONDS.fullmatch(text):
+            return float(text)
         delay = _parse_http_date(text) - _parse_http_date(headers["date"])
         return max(0.0, delay.total_seconds())
     except (KeyError, OverflowError, ValueError):
         return None
+
+
+_SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]+)?")
 
 
 def _parse_http_date(text: str) -> datetime:

@@ -15,6 +15,7 @@ from restante_agent._internal.checks import (
     check_projects,
     hide_private_parameters,
 )
+from restante_agent._internal.http import choose_requested_wait
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import Jitter, ProcessLocal
 from restante_agent._internal.state_directory import state_directory
@@ -24,7 +25,6 @@ from restante_agent.errors import (
     TRANSIENT_ERRORS,
     CursorGone,
     RestanteError,
-    get_retry_after,
 )
 from restante_agent.types import Page
 from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
@@ -149,7 +149,5 @@ class Reader:
             self._access.denied(error)
         elif not self._downtime.record_failure(error):
             log.warning("Read failed: %s", error)
-        if (retry_after := get_retry_after(error)) is not None:
-            self._sleep(retry_after * self._random.uniform(1.0, 1.25))
-        else:
-            self._sleep(self._random.uniform(0.1, get_backoff_ceiling(failures)))
+        wait = choose_requested_wait(error, self._random)
+        self._sleep(wait or self._random.uniform(0.1, get_backoff_ceiling(failures)))

@@ -52,9 +52,7 @@ class RetryPolicy:
         """Return the seconds to wait after attempt number `attempt` failed, or None to give up."""
         if not error.retryable or attempt >= self.attempts:
             return None
-        if (retry_after := get_retry_after(error)) is not None:
-            wait = retry_after * random.uniform(1.0, 1.25)
-        else:
+        if (wait := choose_requested_wait(error, random)) is None:
             ceiling = min(self.cap_seconds, self.base_seconds * 2 ** min(attempt, 30))
             wait = random.uniform(0.0, ceiling)
         return wait if waited_seconds + wait <= self.budget_seconds else None
@@ -231,3 +229,14 @@ class Backoff:
             raise error
         self._waited += wait
         return Pause(wait)
+
+
+def choose_requested_wait(error: RestanteError | None, random: Random) -> float | None:
+    """Return the seconds in an error's `Retry-After` with jitter, or None if it asks for no wait."""
+    seconds = get_retry_after(error)
+    return None if seconds is None else add_jitter(seconds, random)
+
+
+def add_jitter(seconds: float, random: Random) -> float:
+    """Lengthen a wait by up to a quarter, so that clients do not all return at once."""
+    return seconds * random.uniform(1.0, 1.25)

@@ -11,6 +11,7 @@ import re
 import ssl
 from collections.abc import Mapping
 from enum import IntEnum
+from pathlib import Path
 from typing import Any
 
 from restante_agent.errors import ConfigurationError
@@ -27,7 +28,9 @@ class TlsMode(IntEnum):
 
 
 def _switch(on: TlsMode | None, off: TlsMode | None) -> dict[str, TlsMode | None]:
-    return {"true": on, "1": on, "false": off, "0": off}
+    return dict.fromkeys(("true", "1", "on", "yes"), on) | dict.fromkeys(
+        ("false", "0", "off", "no"), off
+    )
 
 
 # The mode that each value asks for at least. Names and values are normalized.
@@ -37,18 +40,26 @@ _MODES: dict[str, Mapping[str, TlsMode | None]] = {
         "disable": TlsMode.DISABLED,
         "prefer": TlsMode.PREFERRED,
         "require": TlsMode.REQUIRED,
+        "trust": TlsMode.REQUIRED,
         "verifyfull": TlsMode.VERIFY_IDENTITY,
     },
     "ssl": {
         **_switch(TlsMode.VERIFY_IDENTITY, TlsMode.DISABLED),
         '{"rejectunauthorized":true}': TlsMode.VERIFY_IDENTITY,
+        '{"minversion":"tlsv1.2","rejectunauthorized":true}': TlsMode.VERIFY_IDENTITY,
         '{"rejectunauthorized":false}': TlsMode.REQUIRED,
     },
-    "tls": {**_switch(TlsMode.VERIFY_IDENTITY, TlsMode.DISABLED), "skipverify": TlsMode.REQUIRED},
+    "tls": {
+        **_switch(TlsMode.VERIFY_IDENTITY, TlsMode.DISABLED),
+        "skipverify": TlsMode.REQUIRED,
+        "preferred": TlsMode.PREFERRED,
+    },
     "sslaccept": {"strict": TlsMode.VERIFY_IDENTITY, "acceptinvalidcerts": TlsMode.REQUIRED},
     "usessl": _switch(TlsMode.REQUIRED, TlsMode.DISABLED),
     "requiressl": _switch(TlsMode.REQUIRED, None),
     "verifyservercertificate": _switch(TlsMode.VERIFY_CA, None),
+    "trustservercertificate": _switch(None, TlsMode.VERIFY_CA),
+    "sslverifyservercert": _switch(TlsMode.VERIFY_IDENTITY, None),
     "ssldisabled": _switch(TlsMode.DISABLED, TlsMode.PREFERRED),
     "sslverifycert": _switch(TlsMode.VERIFY_CA, None),
     "sslverifyidentity": _switch(TlsMode.VERIFY_IDENTITY, None),
@@ -56,16 +67,22 @@ _MODES: dict[str, Mapping[str, TlsMode | None]] = {
 }
 # With a CA file, the host name is checked too, unless one of these parameters says otherwise.
 _HOST_NAME_CHOICES = frozenset({"sslmode", "sslverifyidentity", "sslcheckhostname"})
-_ALIASES = {"sslrootcert": "sslca", "socket": "unixsocket", "socketpath": "unixsocket"}
+_ALIASES = {
+    **dict.fromkeys(("sslrootcert", "sslcapath", "serversslcert"), "sslca"),
+    **dict.fromkeys(("socket", "socketpath"), "unixsocket"),
+    **dict.fromkeys(("tlsversions", "enabledtlsprotocols"), "tlsversion"),
+}
+_TLS_VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
 _TEXTS = {"unixsocket": "unix_socket", "user": "user", "password": "password"}
 _TIMEOUTS = {f"{kind}timeout": f"{kind}_timeout" for kind in ("connect", "read", "write")}
-_TLS_FILES = ("sslca", "sslcert", "sslkey", "sslkeypassword")
+_TLS_OPTIONS = ("sslca", "sslcert", "sslkey", "sslkeypassword", "tlsversion")
 # The relay always reconnects, uses utf8mb4 and UTC, and sends one statement at a time.
 _WITHOUT_EFFECT = (
     *("reconnect", "autoreconnect", "charset", "encoding", "characterencoding", "useunicode"),
     *("parsetime", "timezone", "servertimezone", "loc", "pool", "pipelining"),
+    *("uselegacydatetimecode", "allowpublickeyretrieval"),
 )
-_KNOWN = frozenset({*_MODES, *_TEXTS, *_TIMEOUTS, *_TLS_FILES, *_WITHOUT_EFFECT})
+_KNOWN = frozenset({*_MODES, *_TEXTS, *_TIMEOUTS, *_TLS_OPTIONS, *_WITHOUT_EFFECT})
 _MODE_HINT = "ssl-mode=DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY"
 
 
@@ -119,7 +136,7 @@ def _choose_mode(given: Mapping[str, str]) -> TlsMode:
         ) from None
     if "sslca" in given:
         asked.append(TlsMode.VERIFY_CA if _HOST_NAME_CHOICES & set(given) else max(TlsMode))
-    if given.keys() & _TLS_FILES:
+    if given.keys() & _TLS_OPTIONS:
         asked.append(TlsMode.REQUIRED)
     mode = max((mode for mode in asked if mode is not None), default=TlsMode.PREFERRED)
     if mode is not TlsMode.DISABLED and TlsMode.DISABLED in asked:
@@ -132,6 +149,14 @@ def _choose_mode(given: Mapping[str, str]) -> TlsMode:
 def _create_context(mode: TlsMode, given: Mapping[str, str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = mode is TlsMode.VERIFY_IDENTITY
+    names = _normalize(given.get("tlsversion", ",".join(_TLS_VERSIONS))).split(",")
+    if not _TLS_VERSIONS.keys() >= set(names):
+        raise ConfigurationError(
+            "The URL parameter tls-version has an unsupported value. Use TLSv1.2, TLSv1.3 or both, "
+            "separated by a comma."
+        )
+    versions = [_TLS_VERSIONS[name] for name in names]
+    context.minimum_version, context.maximum_version = min(versions), max(versions)
     try:
         if mode < TlsMode.VERIFY_CA:
             context.verify_mode = ssl.CERT_NONE
@@ -139,7 +164,8 @@ def _create_context(mode: TlsMode, given: Mapping[str, str]) -> ssl.SSLContext:
             context.load_default_certs()
         else:
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-            context.load_verify_locations(given["sslca"])
+            kind = "capath" if Path(given["sslca"]).is_dir() else "cafile"
+            context.load_verify_locations(**{kind: given["sslca"]})
         if given.keys() & {"sslcert", "sslkey"}:
             context.load_cert_chain(
                 given.get("sslcert", ""), given.get("sslkey"), given.get("sslkeypassword", "")

@@ -9,6 +9,7 @@ from random import Random
 
 from restante_agent import errors
 from restante_agent._internal.clock import count_steps
+from restante_agent._internal.http import add_jitter, choose_requested_wait
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import ProcessLock
 from restante_agent.types import Claim, Reconnect
@@ -125,9 +126,7 @@ class PollSchedule:
         """Schedule a retry after `Retry-After`, or with exponential backoff."""
         if self._clock_steps != count_steps():  # The server was not tried during the sleep.
             self._clock_steps, self._failures = count_steps(), 0
-        if (retry_after := errors.get_retry_after(error)) is not None:
-            delay = self._add_jitter(retry_after)
-        else:
+        if (delay := choose_requested_wait(error, self._random)) is None:
             delay = self._random.uniform(0.1, get_backoff_ceiling(self._failures))
             delay = _limit_for_missing_scope(delay, error)
         if not self._failures:
@@ -156,8 +155,8 @@ class ReconnectBackoff:
         self, error: errors.RestanteError | None = None, *, retry_ms: int | None = None
     ) -> float:
         """Return the wait after a stream broke, ended without notice, or could not be opened."""
-        if (retry_after := errors.get_retry_after(error)) is not None:
-            return retry_after * self._random.uniform(1.0, 1.25)
+        if wait := choose_requested_wait(error, self._random):
+            return wait
         base = max(1.0, (retry_ms or 0) / 1000)
         ceiling = max(base, get_backoff_ceiling(self._failures, base))
         self._failures += 1
@@ -171,7 +170,7 @@ class ReconnectBackoff:
 
     def after_reconnect_frame(self, frame: Reconnect) -> float:
         """Return the wait after the server closed the stream with a `reconnect` frame."""
-        delay = frame.retry_after_ms / 1000 * self._random.uniform(1.0, 1.25)
+        delay = add_jitter(frame.retry_after_ms / 1000, self._random)
         if frame.reason == "replaced":
             # The agent has too many streams. Poll for a while, or they would keep evicting each other.
             return max(delay, self._random.uniform(MAX_BACKOFF_SECONDS, 2 * MAX_BACKOFF_SECONDS))

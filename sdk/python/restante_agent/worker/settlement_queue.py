@@ -15,6 +15,7 @@ from random import Random
 
 from restante_agent import _json, errors
 from restante_agent._internal.clock import SLICE_SECONDS
+from restante_agent._internal.http import choose_requested_wait
 from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi
 from restante_agent.resources.leases import decode_results
@@ -327,8 +328,8 @@ class Settler:
 
 def choose_retry_delay(error: errors.RestanteError, failures: int, random: Random) -> float:
     """Return the seconds to wait after `error`, for a request with `failures` earlier failures."""
-    if retry_after := errors.get_retry_after(error):
-        return retry_after * random.uniform(1.0, 1.25)
+    if wait := choose_requested_wait(error, random):
+        return wait
     return random.uniform(0.1, min(MAX_RETRY_SECONDS, 2.0 ** min(failures, 10)))
 
 

@@ -15,8 +15,6 @@ from restante_agent.outbox.database import Database
 from restante_agent.outbox.mysql_options import build_connect_args
 from tests.support.vectors.tls_modes import MODES
 
-SERVER_ONLY = ("enabledTLSProtocols", "allowPublicKeyRetrieval")
-
 
 @pytest.fixture(scope="module")
 def pem(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -32,9 +30,7 @@ def test_parameters_select_the_same_mode_as_on_the_server(
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", str(pem))  # The system's file is slow to load.
     given = {
-        name: str(pem) if value.endswith(".pem") else value
-        for name, value in parse_qsl(query)
-        if name not in SERVER_ONLY
+        name: str(pem) if value.endswith(".pem") else value for name, value in parse_qsl(query)
     }
     arguments = build_connect_args(given, None)
     found = TlsMode.DISABLED if arguments.get("ssl_disabled") else TlsMode.PREFERRED
@@ -42,6 +38,13 @@ def test_parameters_select_the_same_mode_as_on_the_server(
         checks = (context.verify_mode == ssl.CERT_REQUIRED) + context.check_hostname
         found = TlsMode(TlsMode.REQUIRED + checks)
     assert found is (TlsMode.PREFERRED if mode is None else mode)
+
+
+def test_tls_version_limits_the_protocol() -> None:
+    context = build_connect_args({"tls-version": "TLSv1.3"}, None)["ssl"]
+    assert context.minimum_version is ssl.TLSVersion.TLSv1_3
+    with pytest.raises(ConfigurationError, match="tls-version"):
+        build_connect_args({"tls-version": "TLSv1.1"}, None)
 
 
 @pytest.mark.parametrize(
