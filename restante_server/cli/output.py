@@ -116,10 +116,13 @@ def format_exports(variables: dict[str, str]) -> str:
 
 def serialize_fields(record: object, *names: str) -> dict[str, Any]:
     """Return the named attributes as JSON values. Times become text, and tuples become lists."""
-    return {name: _serialize_value(getattr(record, name)) for name in names}
+    return {name: serialize_value(getattr(record, name)) for name in names}
 
 
-def _serialize_value(value: object) -> object:
+def serialize_value(value: object) -> Any:
+    """Return a value as JSON can hold it."""
+    if isinstance(value, dict):
+        return {name: serialize_value(each) for name, each in value.items()}
     if isinstance(value, datetime):
         return format_timestamp(value)
     return list(value) if isinstance(value, tuple) else value

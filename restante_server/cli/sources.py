@@ -27,7 +27,7 @@ from restante.sources.summary import summarize_source
 from restante.storage.clock import format_timestamp
 from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, get_or_create
-from restante_server.cli.output import print_notice, print_page, print_result
+from restante_server.cli.output import print_notice, print_page, print_result, serialize_value
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import get_admin_caller, run_as_admin
 from restante_server.secret_key import list_command_secret_keys
@@ -430,4 +430,4 @@ def _describe(found: Source, names: dict[str, str]) -> str:
 
 
 def _serialize(found: Source) -> dict[str, Any]:
-    return summarize_source(found, load_public_url())
+    return dict(serialize_value(summarize_source(found, load_public_url())))

@@ -193,3 +193,10 @@ def test_newest_only_sets_the_types_of_the_preset(command: SourceCommand) -> Non
     assert "pull_request.synchronized" in types
     assert command.json("update", "hub", "--no-supersede")["supersede_types"] == []
     assert command.json("update", "hub", "--newest-only")["supersede_types"] == types
+
+
+def test_command_and_admin_api_describe_a_source_alike(command: SourceCommand) -> None:
+    created = command.json(*CREATE, "github")
+    admin = command.world.service("acme", "reader", ["tenant:sources:read"])
+    from_api = admin.call_json("GET", f"admin/sources/{created['source_id']}")
+    assert from_api | {"url": ""} == command.json("show", "hub") | {"url": ""}
