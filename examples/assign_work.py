@@ -1,7 +1,7 @@
 """Assign a task to any agent that can translate, and wait for the result.
 
 Start the demo server with `make serve`, and start an agent with the capability `translate` (see
-docs/how-to/assign-work.md). Then run:
+docs/how-to/pass-work-between-agents.md#assign-work-by-capability). Then run:
 
     source .venv/bin/activate
     source instance/demo-producer.env

@@ -419,7 +419,7 @@ def check_origin(text: str) -> str:
     if url.scheme == "http" and not is_loopback(host):
         raise ValueError(
             f"uses http for a remote host, so tokens would be sent unencrypted. {remedy}. "
-            "For a private network, see docs/how-to/run-a-server-at-home.md"
+            "For a private network, see docs/how-to/customize-a-deployment.md#run-a-server-at-home"
         )
     name = f"[{host}]" if ":" in host else host
     canonical = f"{url.scheme}://{name}" + (f":{port}" if port is not None else "")

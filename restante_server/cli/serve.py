@@ -120,7 +120,7 @@ def load_serve_settings(host: str, port: int | None) -> tuple[Settings, int]:
         raise SettingsError(
             f"RESTANTE_PUBLIC_URL is not set, but --host {host} accepts remote "
             "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use. For a "
-            "private network, see docs/how-to/run-a-server-at-home.md."
+            "private network, see docs/how-to/customize-a-deployment.md#run-a-server-at-home."
         )
     name = f"[{host}]" if ":" in host else host
     return load_settings(public_url=f"http://{name}" + (f":{port}" if port != 80 else "")), port

@@ -33,7 +33,7 @@ pytestmark = [
 
 FRAMEWORK_PAGE = "use-an-agent-framework.md"
 CONNECT_PAGE = "connect-claude-code-or-codex.md"
-LISTENER_PAGE = "run-a-coding-agent-for-each-event.md"
+LISTENER_PAGE = "run-a-listener.md"
 FRAMEWORKS = {
     "LangGraph": ("openai:scripted", "langgraph_inbox.py"),
     "Pydantic AI": ("openai:scripted", "pydantic_ai_inbox.py"),

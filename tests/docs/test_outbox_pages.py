@@ -122,7 +122,7 @@ def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands
 
 
 def test_excerpts_match_the_examples_that_the_page_runs() -> None:
-    page = read_page("publish-with-an-outbox") + read_page("publish-from-a-web-framework")
+    page = read_page("publish-with-an-outbox") + read_page("publish-with-an-outbox")
     excerpts = [block for block in page if "excerpt" in block.options]
     assert len(excerpts) == 5
     for block in excerpts:
@@ -134,7 +134,7 @@ def test_node_example_publishes_only_the_committed_order(
 ) -> None:
     skip_if_unavailable(node)
     link = shlex.join(["ln", "-s", str(skip_if_unavailable(node_postgres.install)), "node_modules"])
-    prepare, *steps, run_example, sent = read_page("publish-from-a-web-framework")
+    prepare, *steps, run_example, sent = read_page("publish-with-an-outbox")
     command = run_example.text.replace("npm install pg", link)
     listen, received = next(pair for pair in pairwise(steps) if " listen " in pair[0].text)
     page = [prepare, replace(run_example, text=command, options={}), sent, listen, received]
@@ -144,7 +144,7 @@ def test_node_example_publishes_only_the_committed_order(
 
 
 def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:
-    (migration,) = find_snippets("publish-from-a-web-framework", "python")
+    (migration,) = find_snippets("publish-with-an-outbox", "python")
     url, folder = f"sqlite:///{tmp_path / 'shop.db'}", tmp_path / "shop" / "migrations"
     folder.mkdir(parents=True)
     (folder / "__init__.py").touch()

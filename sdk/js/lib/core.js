@@ -423,7 +423,7 @@ function parseBaseUrl(text) {
   if (url.protocol === "http:" && !isLocal) {
     throw new errors.ConfigurationError(
       `${url.href} must use https. Plain http is allowed only for localhost. ` +
-        "For a private network, see docs/how-to/run-a-server-at-home.md.",
+        "For a private network, see docs/how-to/customize-a-deployment.md#run-a-server-at-home.",
     );
   }
   return url.origin;

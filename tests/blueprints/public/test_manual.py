@@ -181,7 +181,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("backpressure", "how-to/publish-events"),
         ("request reply", "how-to/publish-events"),
         ("outbox", "how-to/publish-with-an-outbox"),
-        ("django", "how-to/publish-from-a-web-framework"),
+        ("django", "how-to/publish-with-an-outbox"),
         ("langgraph", "how-to/use-an-agent-framework"),
         ("monitoring", "how-to/monitor"),
         ("consumer lag", "how-to/monitor"),

@@ -63,7 +63,7 @@ BACKUP=$(ls /var/backups/restante/*.sql)
 """
 
 
-def read_commands(heading: str, page: str = "deploy-on-mariadb") -> str:
+def read_commands(heading: str, page: str = "customize-a-deployment") -> str:
     commands = find_blocks(heading, "sh", page=page)[0]
     return commands.replace("PUBLIC_HOST=restante.example.com", f"PUBLIC_HOST={HOST}")
 

@@ -162,7 +162,7 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
 
 def test_home_guide_serves_a_local_name_with_caddys_ca(stack: ExitStack, tmp_path: Path) -> None:
     server = GuideHost(tmp_path / "server", f"server.local:{free_port()}", stack)
-    (commands,) = find_blocks("Use Caddy in your own network", "sh", page="run-a-server-at-home")
+    (commands,) = find_blocks("Use Caddy in your own network", "sh", page="customize-a-deployment")
     link = start_server(server, commands).replace("server.local", "127.0.0.1")
     authority = server.home / ".local/share/caddy/pki/authorities/local/root.crt"
     tls, name = ssl.create_default_context(cafile=authority), {"sni_hostname": "server.local"}

@@ -36,7 +36,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-VARIABLE, SECRET, GUIDE = "RESTANTE_HEADERS", "TOKEN_SECRET", "run-a-server-at-home"
+VARIABLE, SECRET, GUIDE = "RESTANTE_HEADERS", "TOKEN_SECRET", "customize-a-deployment"
 HEADERS = f"CF-Access-Client-Id: TOKEN_ID\nCF-Access-Client-Secret: {SECRET}"
 MALFORMED = [SECRET, f"{SECRET}:", f"A B: {SECRET}", f"A: {SECRET}é", f"A: {SECRET}\rB: c"]
 MALFORMED += [f"{name}: {SECRET}" for name in ("authorization", "Host", "Proxy-Authorization")]

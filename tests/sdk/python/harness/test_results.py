@@ -341,7 +341,7 @@ def test_recipe_posts_a_hostile_result_as_text(
     for program in ("jq", "curl"):
         skip_if_unavailable(partial(run, [program, "--version"], failing=f"It needs {program}"))
     (recipe,) = (
-        b for b in blocks(ROOT / "docs/how-to/deliver-a-result.md") if service in b.heading
+        b for b in blocks(ROOT / "docs/how-to/run-a-listener.md") if service in b.heading
     )
     (url, received), delivery = receiver, claim(station)
     monkeypatch.chdir(station.folder)
@@ -385,7 +385,7 @@ def test_ntfy_recipe_sends_the_start_of_a_long_result(tmp_path: Path) -> None:
         return subprocess.run(argv, env=environ, capture_output=True, text=True, check=False)
 
     skip_if_unavailable(partial(run, ["jq", "--version"], failing="looking for jq"))
-    (recipe,) = (b for b in blocks(ROOT / "docs/how-to/deliver-a-result.md") if "ntfy" in b.heading)
+    (recipe,) = (b for b in blocks(ROOT / "docs/how-to/run-a-listener.md") if "ntfy" in b.heading)
     with run_ntfy(tmp_path) as ntfy:
         for text in (LONG, "a" * 5000, "a" + "🙂" * 2000):
             assert send(text, ntfy.token).returncode == 0
