@@ -20,7 +20,7 @@ from bench.results import Results, load
 
 ROOT = Path(__file__).parents[1]
 RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
-PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
+PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md", ROOT / "bench/RESULTS.md")
 CHART = ROOT / "docs/images/performance.svg"
 CALLBACK_SCENARIOS = ("callback_wake", "callback_idle", "callback_hanging", "callback_timeouts")
 SCENARIOS = (

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Install or upgrade Restante as a systemd service. See docs/how-to/customize-a-deployment.md#deploy-on-mariadb.
+# Install or upgrade Restante as a systemd service.
+# See docs/how-to/customize-a-deployment.md#deploy-on-mariadb.
 # Without a settings file, this also creates one, and a database in this host's MariaDB.
 # With --restore DUMP, it loads a backup into that database before it starts the server.
 # Stop every outbox relay first. See docs/how-to/upgrade-and-back-up.md.

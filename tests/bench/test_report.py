@@ -37,8 +37,8 @@ def test_new_rate_of_an_alternative_reaches_both_pages(results: Results) -> None
 def test_each_table_names_its_own_machine_and_commit(results: Results) -> None:
     results["idle"]["machine"]["processor"] = "Another processor"
     results["idle"]["commit"] = "0123abcd"
-    page = build_files(results)[PAGES[1]]
-    blocks = {match[2]: match[0] for match in BLOCK.finditer(page)}
+    files = build_files(results)
+    blocks = {match[2]: match[0] for page in PAGES for match in BLOCK.finditer(files[page])}
     for text in ("Another processor", "0123abcd"):
         assert [name for name, block in blocks.items() if text in block] == ["idle", "conditions"]
 

@@ -1,4 +1,4 @@
-"""The statement and round-trip counts in docs/explanation/performance.md match what each request sends."""
+"""The statement and round-trip counts in bench/RESULTS.md match what each request sends."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.waiting import PATIENCE_SECONDS, wait_until
 from tests.support.world import World
 
 pytestmark = [pytest.mark.servers_only, pytest.mark.innodb_only(reason="counts pipelined queries")]
-PAGE = ROOT / "docs/explanation/performance.md"
+PAGE = ROOT / "bench/RESULTS.md"
 WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)

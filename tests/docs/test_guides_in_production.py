@@ -22,7 +22,6 @@ GUIDES = [
     "docs/how-to/ask-a-person.md",
     "docs/how-to/schedule-recurring-events.md",
     "docs/how-to/publish-with-an-outbox.md",
-    "docs/how-to/publish-with-an-outbox.md",
 ]
 # The new project sorts before the first one.
 ADD_PROJECT = """

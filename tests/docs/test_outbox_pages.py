@@ -1,4 +1,4 @@
-"""Check the parts of the outbox guides that test_guides.py cannot run."""
+"""Check the parts of the outbox guide that test_guides.py cannot run."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
 
 THIS_FILE = "tests/docs/test_outbox_pages.py"
+PAGE = list(blocks(ROOT / "docs" / "how-to" / "publish-with-an-outbox.md"))
 AGENT_CLI = PROGRAMS["restante-agent"]
 DJANGO_MIGRATE = """
 import django
@@ -46,14 +47,10 @@ call_command("migrate")
 """
 
 
-def read_page(name: str) -> list[Block]:
-    return list(blocks(ROOT / "docs" / "how-to" / f"{name}.md"))
-
-
-def find_snippets(name: str, language: str) -> list[str]:
+def find_snippets(language: str) -> list[str]:
     return [
         block.text
-        for block in read_page(name)
+        for block in PAGE
         if block.language == language and block.options == {"tested-by": THIS_FILE}
     ]
 
@@ -122,8 +119,7 @@ def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands
 
 
 def test_excerpts_match_the_examples_that_the_page_runs() -> None:
-    page = read_page("publish-with-an-outbox") + read_page("publish-with-an-outbox")
-    excerpts = [block for block in page if "excerpt" in block.options]
+    excerpts = [block for block in PAGE if "excerpt" in block.options]
     assert len(excerpts) == 5
     for block in excerpts:
         assert block.text in (ROOT / block.options["excerpt"]).read_text()
@@ -134,9 +130,10 @@ def test_node_example_publishes_only_the_committed_order(
 ) -> None:
     skip_if_unavailable(node)
     link = shlex.join(["ln", "-s", str(skip_if_unavailable(node_postgres.install)), "node_modules"])
-    prepare, *steps, run_example, sent = read_page("publish-with-an-outbox")
+    prepare, *steps = PAGE
+    run_example, sent = next(pair for pair in pairwise(steps) if "npm install" in pair[0].text)
     command = run_example.text.replace("npm install pg", link)
-    listen, received = next(pair for pair in pairwise(steps) if " listen " in pair[0].text)
+    listen, received = next(pair for pair in pairwise(steps) if "teapot" in pair[1].text)
     page = [prepare, replace(run_example, text=command, options={}), sent, listen, received]
     postgres_server.create_database("node_shop")
     with serve_demo(tmp_path, {"DATABASE_URL": postgres_server.url + "node_shop"}) as checkout:
@@ -144,7 +141,7 @@ def test_node_example_publishes_only_the_committed_order(
 
 
 def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:
-    (migration,) = find_snippets("publish-with-an-outbox", "python")
+    (migration,) = find_snippets("python")
     url, folder = f"sqlite:///{tmp_path / 'shop.db'}", tmp_path / "shop" / "migrations"
     folder.mkdir(parents=True)
     (folder / "__init__.py").touch()
@@ -156,7 +153,7 @@ def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -
 
 
 def test_systemd_unit_relays_with_the_variables_of_its_environment_file(tmp_path: Path) -> None:
-    variables, unit_text = find_snippets("publish-with-an-outbox", "ini")
+    variables, unit_text = find_snippets("ini")
     unit = configparser.ConfigParser()
     unit.read_string(unit_text)
     program, *words = shlex.split(unit["Service"]["ExecStart"])

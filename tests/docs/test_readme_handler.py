@@ -1,9 +1,10 @@
-"""Follow the README's steps after the listener: the handler, a connected model and a question."""
+"""Follow the README's steps after the listener: a whole job and a connected model."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -25,7 +26,8 @@ QUESTION, REPLY = "Send this reply?", "Hello to you too."
 README = ROOT / "README.md"
 BLOCKS = list(blocks(README))
 (PROGRAM,) = (block for block in BLOCKS if block.language == "python")
-RUN, CONNECT, ASK = (
+(RUN,) = re.findall(r"`(\(.* agent\.py\))`", README.read_text())
+(CONNECT,) = (
     block.text
     for block in BLOCKS
     if block.options.get("tested-by") == "tests/docs/test_readme_handler.py"
@@ -43,12 +45,20 @@ def test_readme_has_at_most_150_lines() -> None:
     assert len(README.read_text().splitlines()) <= 150
 
 
-def test_handler_prints_the_event_and_replies(tmp_path: Path) -> None:
+@pytest.mark.timeout(400)
+def test_killed_job_sends_the_accepted_reply_without_writing_it_again(tmp_path: Path) -> None:
     (tmp_path / PROGRAM.options["file"]).write_text(PROGRAM.text)
     with serve_demo(tmp_path) as checkout, ExitStack() as stack:
-        wait_for_log(start_script(stack, checkout, RUN), '#1 greeting "Welcome"')
-        answer = run_as_producer(stack, checkout, "ask --to demo-agent --type greeting Hello")
-    assert answer == {"reply": REPLY}
+        phone = sign_in(stack, checkout)
+        with ExitStack() as first_run:
+            wait_for_log(start_script(first_run, checkout, RUN), "Writing a reply.")
+            phone.page.goto("/questions")
+            reload_until_visible(phone.page.get_by_role("link", name=QUESTION))
+        phone.accept("/questions", QUESTION, REPLY)
+
+        second_run = start_script(stack, checkout, RUN)
+        wait_for_log(second_run, f"Sent: {REPLY}")
+        assert "Writing" not in second_run.log.read_text()
 
 
 @pytest.mark.timeout(400)
@@ -76,16 +86,3 @@ def test_connected_claude_code_completes_the_waiting_event(tmp_path: Path) -> No
         assert model.finished
         receipt = run_as_producer(stack, checkout, f"receipt {event_ids[0]}")
     assert (receipt["status"], receipt["result"]) == ("completed", REPLY)
-
-
-@pytest.mark.long_simulation(reason="starts a demo and a browser")
-def test_question_prints_the_accepted_reply(tmp_path: Path) -> None:
-    with serve_demo(tmp_path) as checkout, ExitStack() as stack:
-        ask = start_script(stack, checkout, ASK)
-        phone = sign_in(stack, checkout)
-        phone.page.goto("/questions")
-        reload_until_visible(phone.page.get_by_role("link", name=QUESTION))
-        phone.accept("/questions", QUESTION, REPLY)
-        assert ask.popen.wait(60) == 0
-        assert '"accept"' in ask.tail()
-        assert REPLY in ask.tail()

@@ -73,7 +73,7 @@ def list_step_choices(session: Session, admin: AdminCaller, event_id: str) -> St
     saved = steps.load_rows(session, [original.event_id])[original.event_id]
     if not (names := KeptWork(saved).step_names):
         return StepChoices()
-    return StepChoices(names, _cut(session, saved, _find_step(saved, names[-1])).warning)
+    return StepChoices(names, _cut(session, saved, _get_step_index(saved, names[-1])).warning)
 
 
 def resend_from_step(
@@ -101,7 +101,7 @@ def resend_from_step(
         if fields.get("delay_seconds"):
             raise _refuse("cannot be combined with a delay. Remove the delay, or run all steps.")
         saved = steps.load_rows(session, [original.event_id])[original.event_id]
-        kept = _cut(session, saved, _find_step(saved, from_step), from_step)
+        kept = _cut(session, saved, _get_step_index(saved, from_step), from_step)
     copy = publish_as_member(
         session,
         admin,
@@ -151,7 +151,7 @@ def _check_same_work(
         raise _refuse(f"needs the original {changed}. Undo that change, or run all steps.")
 
 
-def _find_step(saved: Sequence[StepRow], from_step: str) -> int:
+def _get_step_index(saved: Sequence[StepRow], from_step: str) -> int:
     positions = {row.name: index for index, row in enumerate(saved) if _is_handler_step(row)}
     if not positions:
         raise _refuse("is not possible, because the event has saved no steps. Send it without one.")

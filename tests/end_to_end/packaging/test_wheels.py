@@ -163,6 +163,17 @@ def test_wheels_work_with_the_newest_allowed_dependencies(
     exercise(folder, tmp_path)
 
 
+@pytest.mark.version_matrix(reason="installs the newest dependencies")
+@pytest.mark.timeout(900)
+def test_git_urls_of_the_installation_guide_install_both_commands(tmp_path: Path) -> None:
+    guide = (ROOT / "docs/get-started/installation.md").read_text()
+    urls = re.findall(r'^pip install "(.* @ git\+.*)"$', guide, re.MULTILINE)
+    requirements = [url.replace("$REPOSITORY", ROOT.as_uri()) for url in urls]
+    folder = unavailable.skip_if_unavailable(lambda: install_from_index(requirements, tmp_path))
+    run(folder, "restante", "db", "upgrade", cwd=tmp_path)
+    assert "restante-agent, version" in run(folder, "restante-agent", "--version", cwd=tmp_path)
+
+
 def exercise(folder: Path, cwd: Path) -> None:
     """Use every grant type, then publish, claim and acknowledge, with the commands in `folder`."""
     run(folder, "restante", "db", "upgrade", cwd=cwd)

@@ -47,6 +47,7 @@ def validate_base_url(url: str) -> str:
     if parts.scheme == "http" and not is_local:
         raise ConfigurationError(
             f"The base URL {url!r} must use https. Plain http is allowed only for localhost."
-            " For a private network, see docs/how-to/customize-a-deployment.md#run-a-server-at-home."
+            " For a private network, see"
+            " docs/how-to/customize-a-deployment.md#run-a-server-at-home."
         )
     return f"{parts.scheme}://{parts.netloc}"

@@ -340,9 +340,7 @@ def test_recipe_posts_a_hostile_result_as_text(
 ) -> None:
     for program in ("jq", "curl"):
         skip_if_unavailable(partial(run, [program, "--version"], failing=f"It needs {program}"))
-    (recipe,) = (
-        b for b in blocks(ROOT / "docs/how-to/run-a-listener.md") if service in b.heading
-    )
+    (recipe,) = (b for b in blocks(ROOT / "docs/how-to/run-a-listener.md") if service in b.heading)
     (url, received), delivery = receiver, claim(station)
     monkeypatch.chdir(station.folder)
     environ = {
