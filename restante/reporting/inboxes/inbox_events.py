@@ -282,7 +282,7 @@ def _list_queued_numbers(session: Session, states: Sequence[State], page: _Range
     counts, entries = _build_queue_queries(*states)
     most = search_steps.SCAN_LIMIT
     values = {"recipient": page.recipient_id, "projects": project_ids}
-    if max(session.execute(counts, values | {"most": most + 1}).one()) <= most:
+    if all(session.scalar(count, values | {"most": most + 1}) <= most for count in counts):
         return session.scalars(_select_next(entries, states, page), values).all()
     # Sorting so many entries would take long. Those of one priority are already in order.
     groups = [
@@ -302,10 +302,10 @@ def _list_queued_numbers(session: Session, states: Sequence[State], page: _Range
 
 
 @cache
-def _build_queue_queries(*states: State) -> tuple[AnySelect, AnySelect]:
+def _build_queue_queries(*states: State) -> tuple[Sequence[AnySelect], AnySelect]:
     """Select the number of an inbox's queue entries in each state, and their sequence numbers."""
     parts = [_select_queued(state) for state in states]
-    counts = select(*map(_count, parts))
+    counts = [select_count(part.limit(_MOST)) for part in parts]
     return counts, select(union_all(*parts).subquery())
 
 
