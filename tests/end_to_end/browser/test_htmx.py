@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 from sqlalchemy.exc import OperationalError
 
-from blueprints.console.common import submissions
+from restante.storage.transaction import Database
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.support.events import settle_next
 from tests.end_to_end.browser.navigation import open_tab
@@ -188,7 +188,7 @@ def test_banner_names_the_database_when_it_is_down(
     open_paused(page, "/inboxes")
     banner = page.locator("[data-poll-status=offline]")
     with monkeypatch.context() as patch:
-        patch.setattr(submissions, "run_transaction", fail)
+        patch.setattr(Database, "read", fail)
         client = server.world.app.test_client(use_cookies=False)
         error = client.get(
             "/inboxes", base_url=server.url, headers={"Cookie": f"{get_cookie_name(server.url)}=x"}

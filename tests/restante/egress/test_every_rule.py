@@ -228,6 +228,7 @@ def listed(text: str) -> dict[str, str]:
 
 def all_verdicts() -> list[Any]:
     """Return the verdicts for all cases. A crash does not count as a verdict."""
+    parse_url.cache_clear()  # It has the results of the previous mutant.
     inputs = [partial(verdict, *row[:-1]) for row in ROWS]
     inputs += [partial(host, text) for text in ("[fe80::1%eth0]", "[nonsense]")]
     actual: list[Any] = []
