@@ -283,8 +283,7 @@ export class Settler {
         this.#worker.downtime.recordSuccess();
         return this.#applyResults(batch, results, { isRetry: failures > 0 || claimError !== null });
       } catch (error) {
-        // One outcome may have failed the whole request, or a proxy may limit its size.
-        if (!isTemporary(error) || [413, 500].includes(error.status)) return this.#applyResults(batch, []);
+        if (mayBeCausedByOneItem(error)) return this.#applyResults(batch, []);
         this.#logRetry(batch[0].delivery, error, failures);
         await this.#backOff(error, failures, allMustStop);
         for (const { delivery, resolve } of batch) if (this.#mustStop(delivery)) resolve("unsettled");
@@ -535,6 +534,12 @@ const isStale = (error) => error instanceof errors.StaleClaim || error instanceo
 /** @param {SdkError} error */
 export const isTemporary = (error) =>
   errors.isTransientError(error) || errors.isAccessError(error) || error instanceof errors.IdempotencyInFlight;
+
+/**
+ * Return whether one item may have failed a whole batch, or a proxy may limit the batch's size.
+ * @param {any} error
+ */
+export const mayBeCausedByOneItem = (error) => !isTemporary(error) || [413, 500].includes(error.status);
 
 /**
  * Return whether the content of `outcome` caused `error`, as opposed to server downtime or the end of the lease.

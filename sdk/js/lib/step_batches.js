@@ -1,7 +1,6 @@
 /** Sending the steps that finish during another step's request together, in one request. */
 import { jsonSize } from "./encoding.js";
-import * as errors from "./errors.js";
-import { isTemporary, MAX_BATCH_BYTES } from "./settle.js";
+import { MAX_BATCH_BYTES, mayBeCausedByOneItem } from "./settle.js";
 
 /** @import { Client, Clock, FinishedStep, RenewResponse, SettleResult } from "./types.js" */
 /** @typedef {{eventId: string, claimGeneration: number, step: FinishedStep, run: any}} Save */
@@ -61,9 +60,7 @@ export class StepBatcher {
       if (renew.length === 1) return [{ ...(await sendAlone(this.#client, renew[0])), event_id: renew[0].eventId }];
       return (await this.#client.leases.settle({ renew })).filter((result) => !result.error);
     } catch (error) {
-      const mayBeOneStep =
-        !isTemporary(error) || (error instanceof errors.ApiError && [413, 500].includes(error.status));
-      if (renew.length > 1 && mayBeOneStep) return [];
+      if (renew.length > 1 && mayBeCausedByOneItem(error)) return [];
       throw error;
     } finally {
       ended.abort("ended"); // Without a reason, this would build an exception.

@@ -128,7 +128,7 @@ def test_every_method_works_without_a_server() -> None:
 @pytest.mark.parametrize(
     ("arguments", "advice"),
     [
-        ({"payload": "Hello"}, "Pass a JSON object"),
+        ({"payload": "Hello"}, "Pass a payload as a dict"),
         ({"attempt": 2}, "no field 'attempt'.*attempts"),
         ({"attempts": "2"}, "Pass an integer"),
         ({"priority": "high"}, "priority: expected a number"),

@@ -64,7 +64,7 @@ test("every method of a delivery works without a server", () => {
 });
 
 test("a mistake gets advice", () => {
-  assert.throws(() => makeDelivery("Hello"), /payload must be an object/);
+  assert.throws(() => makeDelivery("Hello"), /Pass a payload as an object/);
   assert.throws(() => makeDelivery({}, { attempt: 2 }), /attempts.*not attempt/);
   assert.throws(() => makeDelivery({}, { answers: { a: "approve" } }), /accept, edit/);
   assert.throws(() => makeDelivery({}, { answers: { a: { total: 3 } } }), /result.*not total/);
