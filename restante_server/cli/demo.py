@@ -59,7 +59,7 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
     files = folder / "demo-agent.env", folder / "demo-producer.env"
     clients = database.run(_create_demo_tenant)
     if clients is not None:
-        extras = {"RESTANTE_CALLBACK_SECRET": generate_secret()}, {}
+        extras: list[dict[str, str]] = [{"RESTANTE_CALLBACK_SECRET": generate_secret()}, {}]
         for file, client, extra in zip(files, clients, extras, strict=True):
             variables = build_client_variables(url, client.public_id, client.client_secret)
             _write_env_file(file, variables | extra)

@@ -41,8 +41,9 @@ erasure_reason_option = base.reason_option(
 @erasure_reason_option
 @base.yes_option
 def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
-    """Permanently erase an event's content, with its copies and its original.
+    """Permanently erase an event's content.
 
+    Its copies and its original are erased too.
     An event that is not final is cancelled, even if it is claimed. IDs, names and audit entries stay.
     """
     base.confirm_in_terminal(

@@ -282,7 +282,8 @@ def _list_queued_numbers(session: Session, states: Sequence[State], page: _Range
     counts, entries = _build_queue_queries(*states)
     most = search_steps.SCAN_LIMIT
     values = {"recipient": page.recipient_id, "projects": project_ids}
-    if all(session.scalar(count, values | {"most": most + 1}) <= most for count in counts):
+    limited = values | {"most": most + 1}
+    if all(session.execute(count, limited).scalar_one() <= most for count in counts):
         return session.scalars(_select_next(entries, states, page), values).all()
     # Sorting so many entries would take long. Those of one priority are already in order.
     groups = [
