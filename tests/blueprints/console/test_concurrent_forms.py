@@ -94,9 +94,8 @@ def test_concurrent_project_edits_merge_or_conflict(
     for browser in (first_tab, other):
         browser.get(path)
     other.send(path, keep_payload_seconds="90", keep_payload_seconds_unit="min", max_attempts="4")
-    assert (
-        first_tab.send(path, on_quarantine="hold", keep_payload_seconds_unit="h").status_code == 303
-    )
+    same_week = {"keep_payload_seconds": "168", "keep_payload_seconds_unit": "h"}
+    assert first_tab.send(path, on_quarantine="hold", **same_week).status_code == 303
     now = read_saved_values(other, path)
     assert (now["keep_payload_seconds"], now["max_attempts"]) == ("90", "4")
     assert now["on_quarantine"] == "hold"

@@ -101,7 +101,7 @@ def test_503_page_tells_a_database_outage_from_load(
         raise error
 
     browser = signed_in(world)
-    monkeypatch.setattr(Database, "run", fail)
+    monkeypatch.setattr(Database, "read", fail)
     browser.get("/account")
     assert_safe_error_page(browser, 503)
     assert browser.heading == heading

@@ -27,7 +27,8 @@ def render(world: World) -> Render:
         source = "{% import 'console/macros/forms.html' as forms with context %}"
         source += f"{{% call {call} %}}{block}{{% endcall %}}" if block else f"{{{{ {call} }}}}"
         template = world.app.jinja_env.from_string(source)
-        return parse(template.render({"label": "City", "value": "Porto", **context}))
+        with world.app.test_request_context():
+            return parse(template.render({"label": "City", "value": "Porto", **context}))
 
     return render_call
 

@@ -81,7 +81,8 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         body.fill(f"{body.input_value()}\nRegards")
         page.get_by_label("notify", exact=True).select_option("No")
         page.get_by_label("amount", exact=True).fill("forty")
-        page.get_by_role("button", name="Send edited proposal").tap()
+        # The test types so fast that a tap could count as the second of a double tap.
+        page.get_by_role("button", name="Send edited proposal").click()
         expect(page.get_by_text("Enter a number")).to_be_in_viewport()
         assert not list(found_by(page, ()))
         page.get_by_label("amount", exact=True).fill("40")

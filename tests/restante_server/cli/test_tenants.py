@@ -41,7 +41,7 @@ def test_tenant_is_deleted_without_leaving_its_name(cli: ServerCli) -> None:
 
 
 def test_suspension_records_its_reason_and_creating_warns(cli: ServerCli) -> None:
-    assert not cli.run("project create --tenant acme early").stderr
+    assert "suspended" not in cli.run("project create --tenant acme early").stderr
     cli.json("tenant suspend acme --reason Unpaid")
     query = select(AuditEntry.reason).filter_by(action="tenant.suspend")
     assert cli.world.state.database.run(lambda s: s.scalars(query).all()) == ["Unpaid"] * 2

@@ -60,6 +60,7 @@ def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
         "restante/inbox/events/failures.py",
         "restante/models/inbox.py",
         "restante/reporting/events/event_detail.py",
+        "restante_server/cli/event_details.py",  # Prints what the audited read returned.
     }
 
 
