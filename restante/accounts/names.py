@@ -150,9 +150,13 @@ def list_ids_by_name(session: Session, tenant_id: bytes, name: str) -> list[str]
         for kind in CLIENT_KINDS
         if (row_id := find_client_id(session, tenant_id, kind, name)) is not None
     ]
+    is_skipped = {
+        Prefix.AGENT: True,
+        Prefix.CALLBACK: not name.startswith(_CALLBACK_OF),
+        Prefix.PROJECT: not SLUG.fullmatch(name),  # MySQL compares a slug only with ASCII text.
+    }
     for (prefix, *_), tenant_column, id_column, name_column in _NAME_SOURCES:
-        is_possible = prefix is not Prefix.CALLBACK or name.startswith(_CALLBACK_OF)
-        if prefix is not Prefix.AGENT and is_possible:
+        if not is_skipped.get(prefix):
             wanted = name.lower() if prefix is Prefix.MEMBER else name
             query = select(id_column).where(tenant_column == tenant_id, name_column == wanted)
             found = session.scalars(query.order_by(id_column.desc()).limit(_MAX_NAMESAKES))
