@@ -83,7 +83,8 @@ def test_other_machine_follows_the_answer(
     fault(scenario.laptop)
     simulation.pass_time(6 * DAY)
     scenario.take_over()
-    simulation.answer(scenario.wait_for_question(), decision, proposal="Better")
+    typed = {"proposal": "Better"} if decision == "edit" else {}
+    simulation.answer(scenario.wait_for_question(), decision, **typed)
     scenario.assert_posted(*{"accept": [RESULT], "edit": ["Better"], "decline": []}[decision])
 
 
