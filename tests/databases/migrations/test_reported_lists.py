@@ -6,7 +6,6 @@ from datetime import datetime
 
 from sqlalchemy import select
 
-from restante.ids import new_id
 from restante.member_notifications.history import MessageHistory
 from restante.models.members import MemberChannel
 from restante.storage.engine import make_engine
@@ -27,11 +26,11 @@ def test_reported_problems_survive_the_upgrade(empty_database_url: str) -> None:
     upgrade(engine, MIGRATIONS, "0025")
     with engine.begin() as connection:
         for number, history in enumerate(STORED):
-            member = {"member_id": new_id()}
+            member = {"member_id": number.to_bytes(16)}
             account = {"email": f"{number}@example.com", "role": "platform_admin", "created_at": AT}
             add_row(connection, "member", **member, **account)
             channel = {"format": "json", "destination_encrypted": b"", "saved_at": AT, "due_at": AT}
-            add_row(connection, "member_channel", history=history, **member, **channel)
+            add_row(connection, "member_channel", history=history, failures=0, **member, **channel)
     upgrade(engine, MIGRATIONS)
     with engine.connect() as connection:
         stored = connection.scalars(select(MemberChannel.history).order_by(MemberChannel.member_id))
