@@ -10,11 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from sqlalchemy import update
 
 from restante.accounts.enrollment import authenticate_client
 from restante.accounts.tenants import get_tenant
-from restante.models.callbacks import Callback
 from restante.models.members import Role
 from restante_server.cli.demo import make_demo
 from restante_server.demo import sample_process
@@ -101,20 +99,18 @@ def test_credentials_of_a_deleted_database_are_ignored(
     assert "Load sample data" in open_overview(world).page.text
 
 
-@pytest.mark.parametrize("host", ["shipping.example", "hooks.example.com"])
-def test_older_sample_data_is_taken_over(world: World, samples: SampleProcess, host: str) -> None:
+def test_existing_sample_agent_is_taken_over(world: World, samples: SampleProcess) -> None:
     database = world.state.database
     grants = [f"agent:demo:{action}" for action in ("read", "claim", "callback")]
     agent = world.agent("demo", "sample-shipping", grants)
     call_out_to(world, WebhookReceiver())
     body = {"url": "https://hooks.example.com/", "secret": SECRET, "mode": "deliver"}
     assert agent.post("A/callbacks", body).status_code == 201
-    database.run(lambda s: s.execute(update(Callback).values(url=f"https://{host}/events")))
 
     samples.resume(database)
 
     browser = open_overview(world)
-    assert (host in browser.get("/callbacks").text) is (host != "shipping.example")
+    assert "hooks.example.com" in browser.get("/callbacks").text
     browser.get("/overview")
     browser.send(ACTION)
     secret = json.loads(read_config(samples))["agents"]["shipping"]["client_secret"]

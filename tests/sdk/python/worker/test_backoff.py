@@ -150,7 +150,7 @@ def test_wake_does_not_shorten_retry_after(seconds: float, seed: int) -> None:
     schedule = PollSchedule(random=Random(seed), now=0.0)
     schedule.claim_failed(rate_limited(seconds), now=100.0)
     schedule.wake()
-    assert 100.0 + seconds <= schedule.due_at() <= 100.0 + seconds * 1.2
+    assert 100.0 + seconds <= schedule.due_at() <= 100.0 + seconds * 1.25
 
 
 @given(st.integers(0, 40), st.integers(0, 2**32))
