@@ -60,7 +60,11 @@ CHECKSUMS = {
     "0026": {"sqlite": "27d24f3d76cb935d", "mysql": "2aae405870ec90c2"},
     "0027": {"sqlite": "7182110a6e42aecc", "mysql": "98159f5b5cecacb2"},
     "0028": {"sqlite": "f5fe843f55afcfe4", "mysql": "e1c2ef61c1aef581"},
-    "0029": {"sqlite": "98187a441d186639", "mysql": "5c29654c8038fcab"},
+    "0029": {
+        "sqlite": "98187a441d186639",
+        "mysql": "5c29654c8038fcab",
+        "oceanbase": "726df6fab9e609bc",
+    },
     "0030": {"sqlite": "31550da541a475d2", "mysql": "31550da541a475d2"},
     "0031": {"sqlite": "dd98a90f7dc01f72", "mysql": "a3c8348fec61aa2d"},
     "0032": {"sqlite": "c71760257a3df3da", "mysql": "1fa709691f5343c1"},
