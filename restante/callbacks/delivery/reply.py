@@ -14,6 +14,7 @@ from restante.times import parse_http_date
 
 MAX_DELAY_SECONDS = 14 * 60
 """The longest wait after a failure. It leaves a minute to deliver within 15 minutes of its end."""
+_HTML_START = re.compile(rb"(\xef\xbb\xbf)?\s*<(!doctype html|!--|html|head|body)", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,11 @@ class Reply:
     def is_timeout(self) -> bool:
         """Whether the server, a gateway or the receiver stopped waiting for the handler."""
         return self.cause is NetworkCause.TIMEOUT or self.status == HTTPStatus.GATEWAY_TIMEOUT
+
+    @property
+    def is_web_page(self) -> bool:
+        """Whether the body is an HTML document, which a proxy may have sent in the handler's place."""
+        return self.reported is None and _HTML_START.match(self.body) is not None
 
     @property
     def is_unanswered(self) -> bool:

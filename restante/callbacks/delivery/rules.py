@@ -7,6 +7,7 @@ is in docs/how-to/deliver-events-to-a-webhook.md.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -49,6 +50,8 @@ def decide(
     answer = _read_answer(reply)
     if answer is USES_ATTEMPT and reply.is_timeout:  # The receiver has reported its own timeout.
         return Decision(answer, Effect.GO_ON if send_challenge() else Effect.PAUSE)
+    if answer and answer.is_success and reply.is_web_page and not send_challenge():
+        return Decision(USES_NO_ATTEMPT, Effect.PAUSE)
     if answer:
         return Decision(answer, Effect.GO_ON)
     if reply.status in (429, 503) or reply.reports_outage:
@@ -65,7 +68,7 @@ def decide(
 
 def decide_without_event(reply: Reply) -> Decision:
     """Decide on a notification or a test delivery, for which every failure is the endpoint's."""
-    decision = decide(reply, send_challenge=lambda: False)
+    decision = decide(replace(reply, body=b""), send_challenge=lambda: False)
     return Decision(USES_NO_ATTEMPT, Effect.PAUSE) if decision.outcome is USES_ATTEMPT else decision
 
 

@@ -21,7 +21,7 @@ from restante.models.callbacks import CallbackMode
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.series import sum_counts
-from tests.blueprints.support.callbacks import http
+from tests.blueprints.support.callbacks import deliveries_get, http
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.callbacks.fakes import Hooks, answer_deliveries_with, answer_with
 from tests.restante.reporting.stats.support import load_points
@@ -178,6 +178,32 @@ def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> No
     hooks.make_due(callback)
     assert hooks.pass_once() == 1
     assert hooks.now(callback).failures == 0
+
+
+@pytest.mark.parametrize("status", [200, 202])
+@pytest.mark.parametrize(
+    "page", [b"<!DOCTYPE html><title>Back soon</title>", b"\xef\xbb\xbf\r\n<html lang=en>"]
+)
+def test_maintenance_page_completes_no_event(
+    hooks: Hooks, inbox: AgentInbox, page: bytes, status: int
+) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    hooks.receiver.answering = lambda _: http(page, status=status)
+    hooks.pass_once()
+    pass_time(hooks.database, 2)
+    assert states(inbox) == [("pending", 0)]
+    assert hooks.now(callback).is_paused
+
+
+def test_handler_that_answers_with_a_page_completes_its_event(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    inbox.publish()
+    hooks.active(inbox)
+    hooks.receiver.answering = deliveries_get(http(b"<!doctype html><p>Thanks"))
+    hooks.pass_once()
+    assert states(inbox) == [("completed", 1)]
 
 
 def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, inbox: AgentInbox) -> None:
