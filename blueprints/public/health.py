@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Blueprint, Response
+from flask import Blueprint, Response, request
 from sqlalchemy.orm import Session
 
 from blueprints.api_common import ApiResponse
 from blueprints.api_common.auth import public, requires
 from blueprints.api_common.call import NO_STORE
 from restante.crypto import DecryptionFailed
-from restante.errors import CommitsLost, RestanteError
+from restante.errors import CommitsLost, NotFound, RestanteError
 from restante.inbox.reading.readiness import is_writable
 from restante.inbox.state.timers import oldest_due
 from restante.storage.clock import database_now
@@ -77,8 +77,10 @@ def _json_response(content: dict[str, Any], status: int = 200) -> Response:
 
 
 @blueprint.get("/metrics")
-@requires(public("the reverse proxy must keep this route private"))
+@requires(public("only a client that needs no reverse proxy can read it"))
 def metrics() -> Response:
-    """Return all metrics in the Prometheus text format."""
+    """Return all metrics in the Prometheus text format. They name the agents of every tenant."""
+    if "X-Forwarded-For" in request.headers or "Forwarded" in request.headers:
+        raise NotFound
     body = app_state().metrics.render()
     return Response(body, headers=NO_STORE, content_type=PROMETHEUS_MEDIA_TYPE)

@@ -179,7 +179,7 @@ def _check_private_paths(url: str) -> Iterator[Finding]:
     exposed = [
         path
         for path in ("/metrics", "/health/ready")
-        if send_request(f"{url}{path}").is_from_restante
+        if (response := send_request(f"{url}{path}")).is_from_restante and response.status != 404
     ]
     if exposed:
         yield Finding.warning(

@@ -258,6 +258,13 @@ def test_requests_are_counted_by_route(world: World, alice: Caller) -> None:
     assert f'http_request_seconds_count{{method="POST",route="{route}",status="200"}}' in text
 
 
+@pytest.mark.parametrize(
+    "header", [("X-Forwarded-For", "192.0.2.7"), ("Forwarded", "for=192.0.2.7")]
+)
+def test_metrics_are_hidden_from_a_proxys_clients(world: World, header: tuple[str, str]) -> None:
+    assert world.client.get("/metrics", headers=[header]).status_code == 404
+
+
 def test_metrics_scrape_runs_no_queries(
     world: World, alice: Caller, record_statements: Callable[[], Any]
 ) -> None:
