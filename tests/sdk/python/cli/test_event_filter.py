@@ -92,6 +92,15 @@ def test_filter_that_is_stopped_skips_nothing(cli: Cli, tmp_path: Path) -> None:
     assert (row.status, row.last_error) == ("pending", None)
 
 
+@pytest.mark.parametrize("option", ["--exec", "--only-if"])
+def test_failing_command_sends_no_secret_of_its_environment(cli: Cli, option: str) -> None:
+    row = cli.server.inbox.rows[cli.server.inbox.publish(max_attempts=1)]
+    cli.environment["CRM_TOKEN"] = "correct-horse"
+    process = cli.run(*LISTEN, option, 'echo "401 for $CRM_TOKEN" >&2; exit 3')
+    assert "401 for [hidden]" in str(row.last_error)
+    assert "correct-horse" not in str(row.last_error) + process.stderr
+
+
 def test_filter_gets_no_secret_even_if_the_handler_does(cli: Cli) -> None:
     row = cli.server.inbox.rows[cli.server.inbox.publish()]
     cli.json(*LISTEN, "--pass-credentials", "--only-if", 'test -z "$RESTANTE_CLIENT_SECRET"')

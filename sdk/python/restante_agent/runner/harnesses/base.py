@@ -22,7 +22,7 @@ from restante_agent.runner.harnesses.mcp_config import McpConfig
 from restante_agent.runner.harnesses.process import HarnessProcess, Record
 from restante_agent.runner.harnesses.writable import WritableFolders
 from restante_agent.runner.listener.child_process import ChildProcess
-from restante_agent.runner.listener.environment import cut_at_secret, list_secret_values
+from restante_agent.runner.listener.environment import cut_at_secret
 from restante_agent.runner.listener.record_store import RecordStore
 
 T = TypeVar("T")
@@ -234,7 +234,7 @@ class Harness(ABC):
 
     def _start_process(self, argv: Sequence[str], environ: Mapping[str, str]) -> HarnessProcess:
         secrets = self.mcp.list_secrets() if self.mcp else []
-        return HarnessProcess(argv, environ, self.folder, [*secrets, *list_secret_values(environ)])
+        return HarnessProcess(argv, environ, self.folder, secrets)
 
     def describe_step(self, tool: object, target: object = None) -> str:
         """Return one short line about a tool call, with paths relative to the folder."""

@@ -16,6 +16,7 @@ from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS, Stopwatch
 from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
+from restante_agent.runner.listener.environment import list_secret_values
 from restante_agent.runner.listener.processes import (
     NEW_PROCESS_GROUP,
     ProcessTree,
@@ -41,7 +42,8 @@ PIPE_CLOSE_SECONDS = 1.0
 class ChildProcess:
     """A command in its own process group. Threads serve its pipes, so it never blocks on them.
 
-    A command that the listener has signaled has no result, whatever its output and exit code.
+    A command that the listener has signaled has no result, whatever its output and exit code. Its
+    error output never shows `secrets`, or the secrets in its environment.
 
     Attributes:
         running_time: How long the command has run, which is what a timeout limits.
@@ -57,7 +59,7 @@ class ChildProcess:
         cwd: Path | None = None,
         secrets: Sequence[str] = (),
     ) -> None:
-        self._secrets = sorted(secrets, key=len, reverse=True)
+        self._secrets = sorted([*secrets, *list_secret_values(environ)], key=len, reverse=True)
         with ExitStack() as stack:
             self._process = process = start_command(
                 argv,

@@ -38,7 +38,6 @@ class CommandHandler:
     fenced: bool = False
     wait_socket: WaitSocket = field(default_factory=WaitSocket)
     added_fields: Mapping[str, object] = field(default_factory=dict, kw_only=True)
-    secrets: Sequence[str] = field(default=(), kw_only=True)
 
     def __call__(self, delivery: WorkerDelivery) -> Action:
         with self.wait_socket.watching(delivery.event.event_id) as command:
@@ -56,9 +55,7 @@ class CommandHandler:
         )
         environ = {**self.environ, **_event_variables(delivery, self.wait_socket.address)}
         try:
-            child = ChildProcess(
-                self.argv, environ, stdin=f"{text}\n".encode(), secrets=self.secrets
-            )
+            child = ChildProcess(self.argv, environ, stdin=f"{text}\n".encode())
         except OSError as error:
             raise Outage(f"Cannot start {self.argv[0]}: {error.strerror}") from error
         child.follow_lease(delivery)

@@ -24,7 +24,6 @@ from restante_agent.errors import (
 )
 from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.runner.listener.command_handler import CommandHandler
-from restante_agent.runner.listener.environment import list_secret_values
 from restante_agent.runner.listener.questions import ApprovalInbox
 from restante_agent.runner.listener.record_store import RecordStore, hash_json
 from restante_agent.types import ClaimedEvent, RunReport, SavedAnswer, Settlement
@@ -179,7 +178,6 @@ class ResultCommand(CommandHandler):
             self,
             environ={**self.environ, "RESTANTE_RESULT_FILE": file.name},
             added_fields={"result": _json.loads_keeping_numbers(text)},
-            secrets=list_secret_values(self.environ),
         )
         try:
             action = command(delivery)
