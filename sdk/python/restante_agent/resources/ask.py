@@ -12,7 +12,7 @@ from typing import Any, NoReturn, TypeVar, Unpack
 
 from restante_agent._internal.checks import check_seconds
 from restante_agent._internal.clock import count_steps
-from restante_agent._internal.http import Exchange, Pause
+from restante_agent._internal.http import Exchange, Pause, add_jitter
 from restante_agent._internal.logs import log
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
@@ -246,7 +246,7 @@ class _Waiter:
         self._pauses += 1
         seconds = get_retry_after(error) or min(MAX_PAUSE_SECONDS, 0.1 * self._pauses**2)
         left = max(0.0, self._retry_until - self._session.monotonic()) if error else self._remaining
-        return Pause(min(left, seconds * self._session.random.uniform(1.0, 1.25)))
+        return Pause(min(left, add_jitter(seconds, self._session.random)))
 
     def _make_timeout_error(
         self, latest: Assignment | Receipt, error: RestanteError | None

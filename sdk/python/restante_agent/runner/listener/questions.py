@@ -79,8 +79,6 @@ class ApprovalInbox:
         call = Call(build_post("/api/v1/question-inbox"), build_parser(_DefaultInbox))
         try:
             found = self.client.perform(call)
-        except errors.NotFound:
-            found = _DefaultInbox(reason="This server has no default question inbox. Upgrade it.")
         except errors.Conflict as error:
             found = _DefaultInbox(reason=f"The server cannot create a question inbox. {error}")
         if found.agent_id is None:
