@@ -6,13 +6,23 @@ import asyncio
 import inspect
 import json
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import agents
-from agents import Agent, FunctionTool, Handoff, Model, ModelResponse, RunContextWrapper, RunResult
+from agents import (
+    Agent,
+    FunctionTool,
+    Handoff,
+    InputGuardrail,
+    Model,
+    ModelResponse,
+    RunContextWrapper,
+    RunResult,
+)
 from agents.tool import get_function_tool_origin, invoke_function_tool
 from agents.tool_context import ToolContext
 from openai.types.responses import Response, ResponseFunctionToolCall
@@ -24,6 +34,8 @@ from restante_agent.worker.delivery import find_current_delivery
 
 __all__ = ["RestanteRunner"]
 
+_FINAL_OUTPUT = "restante:final_output"
+"""Marks a tool's result that can end the run, and so must return as the agent's `output_type`."""
 _USAGE = TypeAdapter(agents.Usage)
 _LOCAL_TOOLS = (
     agents.ApplyPatchTool,
@@ -58,6 +70,7 @@ class RestanteRunner:
         async with start_run(delivery, starting_agent.name, approvals) as run:
             adapter = _Adapter(run, config.model_provider)
             config = replace(config, model=adapter.wrap_model(config.model), model_provider=adapter)
+            config.input_guardrails = _run_first(config.input_guardrails or [])
             agent = adapter.wrap_agent(starting_agent)
             try:
                 result = await agents.Runner.run(agent, input, run_config=config, **options)
@@ -98,6 +111,7 @@ class _Adapter(agents.ModelProvider):
         if id(agent) not in self._agents:
             self._agents[id(agent)] = agent, (wrapped := copy(agent))
             wrapped.model = self.wrap_model(agent.model)
+            wrapped.input_guardrails = _run_first(agent.input_guardrails)
             wrapped.handoffs = [self._wrap_handoff(target) for target in agent.handoffs]
             wrapped.get_all_tools = partial(self._list_tools, agent)  # type: ignore[method-assign]
         return self._agents[id(agent)][1]
@@ -117,9 +131,12 @@ class _Adapter(agents.ModelProvider):
         return replace(target, on_invoke_handoff=invoke)
 
     async def _list_tools(self, agent: Agent[Any], context: RunContextWrapper[Any]) -> list[Any]:
-        return [await self._wrap_tool(tool, context) for tool in await agent.get_all_tools(context)]
+        tools = await agent.get_all_tools(context)
+        return [await self._wrap_tool(tool, agent, context) for tool in tools]
 
-    async def _wrap_tool(self, tool: agents.Tool, context: RunContextWrapper[Any]) -> agents.Tool:
+    async def _wrap_tool(
+        self, tool: agents.Tool, agent: Agent[Any], context: RunContextWrapper[Any]
+    ) -> agents.Tool:
         origin = get_function_tool_origin(tool) if isinstance(tool, FunctionTool) else None
         is_agent = origin is not None and origin.type == agents.ToolOriginType.AGENT_AS_TOOL
         if is_agent or isinstance(tool, _LOCAL_TOOLS):
@@ -132,30 +149,34 @@ class _Adapter(agents.ModelProvider):
             return tool
         self._tools[tool.qualified_name] = tool, context
         wrapped = copy(tool)
-        wrapped.on_invoke_tool = partial(self._call_tool, tool)
+        wrapped.on_invoke_tool = partial(self._call_tool, tool, agent)
         wrapped.needs_approval, wrapped.timeout_seconds = False, None
         return wrapped
 
-    async def _call_tool(self, tool: FunctionTool, context: ToolContext[Any], text: str) -> Any:
+    async def _call_tool(
+        self, tool: FunctionTool, agent: Agent[Any], context: ToolContext[Any], text: str
+    ) -> Any:
+        output_type: Any = agent.output_type
+
         async def call() -> Any:
             result = await invoke_function_tool(function_tool=tool, context=context, arguments=text)
-            saved = to_jsonable_python(result, fallback=str, inf_nan_mode="strings")
-            if (
-                tool.output_json_schema is not None
-                or str(saved) == str(result)
-                or not context.tool_call
-            ):
-                return saved
-            # The model must read an object's own text, which can leave out private fields.
-            output = agents.ItemHelpers.tool_call_output_item(context.tool_call, result)["output"]
-            return output if isinstance(output, str) else saved
+            if agent.tool_use_behavior != "run_llm_again" and type(result) is output_type:
+                dumped = TypeAdapter(output_type).dump_json(result, by_alias=True)
+                return {_FINAL_OUTPUT: dumped.decode()}
+            return _dump_result(tool, context, result)
 
         place, checked_tool = self._calls[context.tool_call_id]
         if tool.needs_approval and tool is not checked_tool:
             return "The tool did not run, because its name is ambiguous and it may need approval."
-        return self._refusals.get(place) or await self._run.call(place, call)
+        saved = self._refusals.get(place) or await self._run.call_tool(place, call)
+        if isinstance(saved, dict) and _FINAL_OUTPUT in saved:
+            return TypeAdapter(output_type).validate_json(saved[_FINAL_OUTPUT])
+        return saved
 
     async def call_model(self, model: Model, *arguments: Any, **options: Any) -> ModelResponse:
+        if self._run.is_in_call:  # A tool has borrowed its agent's model.
+            return await model.get_response(*arguments, **options)
+
         async def call() -> dict[str, Any]:
             response = await model.get_response(*arguments, **options)
             self._run.report(response.usage.input_tokens, response.usage.output_tokens)
@@ -214,6 +235,23 @@ class _SavedModel(Model):
 
     def _get_request_settings(self, *arguments: Any, **options: Any) -> agents.ModelSettings:
         return self._model._get_request_settings(*arguments, **options)  # noqa: SLF001 - a proxy
+
+
+def _run_first(guardrails: list[InputGuardrail[Any]]) -> list[InputGuardrail[Any]]:
+    """Check the input before the model. A replay would otherwise start a tool during the check."""
+    return [replace(guardrail, run_in_parallel=False) for guardrail in guardrails]
+
+
+def _dump_result(tool: FunctionTool, context: ToolContext[Any], result: object) -> Any:
+    """Return JSON that the model reads as it would read `result`, whose text can omit private fields."""
+    with suppress(TypeError, ValueError):
+        if str(saved := json.loads(json.dumps(result, allow_nan=False))) == str(result):
+            return saved
+    if tool.output_json_schema is None and context.tool_call:
+        output = agents.ItemHelpers.tool_call_output_item(context.tool_call, result)["output"]
+        if isinstance(output, str):
+            return output
+    return to_jsonable_python(result, fallback=str)
 
 
 async def _needs_approval(

@@ -152,7 +152,7 @@ class _Backend(durable_exec.JournalCallableOperationBackend[None]):
         if isinstance(operation_id, durable_exec.ModelRequestId):
             return await run.call_model(call_model)
         if isinstance(operation_id, durable_exec.ToolsetCallToolId):
-            return await run.call(tool_place, body)
+            return await run.call_tool(tool_place, body)
         is_paid = isinstance(operation_id, durable_exec.ModelCompactMessagesId)
         place = f"{tool_place or run.turn}:{name.removeprefix('__')}"
         return await run.call(place, call_model if is_paid else body)

@@ -6,6 +6,7 @@ starts with the enclosing step, if there is one, because a replay skips the runs
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -69,9 +70,11 @@ async def start_run(
     run = AgentRun(delivery, prefix, approvals, series.unsaved_errors)
     try:
         yield run
+        await run.end_tools(cancel=True)
         await run.save_errors()
-    except BaseException:
+    except BaseException as error:
         series.failed_runs += f"!{series.count}"
+        await run.end_tools(cancel=isinstance(error, asyncio.CancelledError))
         raise
     finally:
         series.is_running = False
@@ -98,6 +101,13 @@ class AgentRun:
         self._finished: Counter[str] = Counter()
         self._unsaved_errors = unsaved_errors
         self._saved_errors: dict[str, Any] = {}
+        self._tools: list[asyncio.Task[Any]] = []
+        self._step = delivery.interruptions.current_step
+
+    @property
+    def is_in_call(self) -> bool:
+        """Whether the caller is inside one of this run's calls, and so a part of that step."""
+        return self.delivery.interruptions.current_step is not self._step
 
     def locate_tool(self, position: int | str, tool_name: str) -> str:
         """Return the place of the tool call at a position in the model's latest response."""
@@ -107,10 +117,26 @@ class AgentRun:
         """Return the JSON of the next model call. A retry or a fallback model takes the same place."""
         place = f"model:{self.turn + 1}"
         self._unsaved_errors.pop(self._name(place), None)
+        await self.end_tools(cancel=True)
         await self.save_errors()
         response = await self.call(place, function)
         self.turn += 1
         return response
+
+    async def call_tool(self, place: str, function: Function) -> Any:
+        """Like `call`, but only `end_tools` can cancel it.
+
+        When a tool's error ends the run, frameworks cancel its siblings. Each retry would repeat those.
+        """
+        self._tools.append(task := asyncio.create_task(self.call(place, function)))
+        return await asyncio.shield(task)
+
+    async def end_tools(self, *, cancel: bool) -> None:
+        """Wait for the tools that the framework has abandoned, or cancel them."""
+        tools, self._tools = self._tools, []
+        for task in tools if cancel else ():
+            task.cancel()
+        await asyncio.gather(*tools, return_exceptions=True)
 
     async def call(self, place: str, function: Function) -> Any:
         """Return the JSON that `function` returns, as a step. A place can have several in turn."""

@@ -10,6 +10,7 @@ import agents
 import pytest
 from agents import Agent, function_tool
 from agents.mcp import MCPServerStdio
+from agents.tool_context import ToolContext
 from pydantic import BaseModel, Field
 
 from restante_agent import Reject
@@ -141,10 +142,62 @@ class Account(BaseModel):
 
 @pytest.mark.anyio
 @pytest.mark.parametrize(
-    "result", [Account(name="Ana", password="hunter2"), (1, date(2027, 1, 5)), {"ok": True}, None]
+    "result",
+    [
+        Account(name="Ana", password="hunter2"),
+        (1, date(2027, 1, 5)),
+        {"ok": True},
+        None,
+        {"receipt": b"%PDF\xff"},
+        {"average": float("nan")},
+    ],
 )
 async def test_model_reads_a_result_as_it_does_outside_a_handler(result):
     agent = build_agent([("look", {})], tools=[function_tool(lambda: result, name_override="look")])
     expected = await run_openai_agent(agent)
     job = Job(lambda _: run_openai_agent(agent))
     assert [await job.run(), await job.run()] == [expected, expected]
+
+
+@pytest.mark.anyio
+async def test_model_call_inside_a_tool_is_a_part_of_its_step():
+    class Summarizing(Script):
+        def reply(self, prompt, outputs):
+            return "Short" if prompt == "Summarize" else super().reply(prompt, outputs)
+
+    @function_tool
+    async def summarize(context: ToolContext) -> str:
+        inner, config = Agent("inner", model=context.agent.model), {"tracing_disabled": True}
+        return (await agents.Runner.run(inner, "Summarize", run_config=config)).final_output
+
+    agent = Agent("bot", model=OpenAiModel(Summarizing([[("summarize", {})]])), tools=[summarize])
+    job = Job(lambda _: run_openai_agent(agent))
+    assert [await job.run(), await job.run()] == ["Go | Short"] * 2
+
+
+@pytest.mark.anyio
+async def test_result_that_ends_the_run_keeps_its_type():
+    account = Account(name="Ana", password="hunter2")
+    look = function_tool(lambda: account, name_override="look")
+    agent = build_agent(
+        [("look", {})], tools=[look], tool_use_behavior="stop_on_first_tool", output_type=Account
+    )
+    job = Job(lambda _: run_openai_agent(agent))
+    assert [await job.run(), await job.run()] == [account, account]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("is_in_config", [False, True])
+async def test_nobody_is_asked_about_input_that_a_guardrail_blocks(is_in_config):
+    @agents.input_guardrail
+    async def block(*_):
+        await asyncio.sleep(0.05)
+        return agents.GuardrailFunctionOutput(None, tripwire_triggered=True)
+
+    guarded = {"input_guardrails": [block]}
+    pay = function_tool(lambda: "paid", name_override="pay", needs_approval=True)
+    agent = build_agent([("pay", {})], tools=[pay], **{} if is_in_config else guarded)
+    job = Job(lambda _: run_openai_agent(agent, **guarded if is_in_config else {}))
+    with pytest.raises(agents.InputGuardrailTripwireTriggered):
+        await job.run()
+    assert not get_questions(job.delivery)

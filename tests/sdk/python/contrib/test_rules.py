@@ -104,6 +104,47 @@ async def test_outcome_of_a_tool_is_neither_saved_nor_shown_to_the_model(build):
     assert (list(job.steps), script.prompts) == (["bot:model:1"], ["Go"])
 
 
+async def test_running_tool_is_saved_if_its_sibling_ends_the_run(build, sent):
+    started = asyncio.Event()
+
+    async def send(text: str) -> str:
+        sent.append(text)
+        started.set()
+        await asyncio.sleep(0.5)
+        return "sent"
+
+    async def down() -> str:
+        await started.wait()
+        raise Outage("The shop is down.")
+
+    run = build(Script([[SEND, ("down", {})]]), send, down)
+    job = Job(lambda _: run())
+    for _ in range(2):
+        with pytest.raises(Outage):
+            await job.run()
+    assert (sent, job.steps.keys()) == (["Hello"], {"bot:model:1", "bot:tool:1.1:send"})
+
+
+async def test_cancelling_a_run_cancels_its_tools(build):
+    started, ended = asyncio.Event(), asyncio.Event()
+
+    async def hang() -> str:
+        try:
+            started.set()
+            await asyncio.Event().wait()
+        finally:
+            ended.set()
+
+    async def handle(_):
+        running = asyncio.create_task(build(Script([[("hang", {})]]), hang)())
+        await started.wait()
+        running.cancel()
+        await asyncio.wait([running])
+        return ended.is_set()
+
+    assert await Job(handle).run()
+
+
 async def test_blocking_tool_waits_for_an_answer_after_its_sibling_is_saved(build, send, sent):
     def research() -> str:
         with suppress(BaseException):
