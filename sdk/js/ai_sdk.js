@@ -2,7 +2,7 @@
 import { refuse, startRun } from "./lib/agent_runs.js";
 import { parseObject } from "./lib/encoding.js";
 import { ConfigurationError } from "./lib/errors.js";
-import { stringifyJson } from "./lib/json.js";
+import { isSameJson, stringifyJson } from "./lib/json.js";
 import { checkNames } from "./lib/options.js";
 import { platform } from "./lib/platform.js";
 
@@ -15,6 +15,7 @@ export function durable(target, options = {}) {
   if (typeof target !== "function" && !target?.settings) {
     throw new ConfigurationError("Pass a ToolLoopAgent or the function generateText to durable().");
   }
+  if (target.name === "streamText") throw new ConfigurationError(NO_STREAMS);
   const { name = target.id ?? "agent", approvals = "approvals" } = checkNames(
     "durable()",
     ["name", "approvals"],
@@ -48,6 +49,9 @@ class Adapter {
   #marked = new Set();
   /** The arguments that a person has edited, by the call that the model made. */
   #edits = new Map();
+  /** What the model reads of a result, by its call, if the tool has `toModelOutput`. */
+  #modelOutputs = new Map();
+  #refinements;
 
   /** @param {AgentRun} run */
   constructor(run) {
@@ -56,8 +60,11 @@ class Adapter {
 
   wrapSettings({ tools = {}, toolApproval, prepareStep, ...settings }) {
     const wrapped = mapValues(tools, (tool, name) => (tool.execute ? this.#wrapTool(tool, name) : tool));
+    const repair = settings.repairToolCall ?? settings.experimental_repairToolCall;
+    this.#refinements = settings.experimental_refineToolInput;
     return {
       ...settings,
+      repairToolCall: repair && ((given) => this.#repairCall(repair, given)),
       tools: wrapped,
       toolApproval: this.#wrapApproval(toolApproval, tools),
       prepareStep: async (step) => {
@@ -87,8 +94,25 @@ class Adapter {
       return toJson({ ...result, response: { id: response?.id, modelId: response?.modelId } });
     });
     this.#calls = saved.content.filter(({ type }) => type === "tool-call");
+    // Some providers repeat an ID, which would give two calls one place.
+    for (const [index, toolCall] of this.#calls.entries()) {
+      if (this.#findCall(toolCall.toolCallId) < index) toolCall.toolCallId += `_${index}`;
+    }
     this.#marked.clear();
     return saved;
+  }
+
+  #findCall(toolCallId) {
+    return this.#calls.findIndex((other) => other.toolCallId === toolCallId);
+  }
+
+  /** A repair often asks a model, so it is a step too. */
+  async #repairCall(repair, given) {
+    const index = this.#findCall(given.toolCall.toolCallId);
+    const place = `${this.run.locateTool(index + 1, given.toolCall.toolName)}:repair`;
+    const repaired = await this.run.call(place, async () => toJson(await repair(given)));
+    if (repaired) this.#calls[index] = repaired;
+    return repaired;
   }
 
   /** Show the model the calls that were made, so that it does not report its own proposal. */
@@ -118,22 +142,40 @@ class Adapter {
       if (await evaluate(tool.needsApproval, input, call)) this.#marked.add(call.toolCallId);
       return false;
     };
-    return { ...tool, needsApproval, execute: (input, call) => this.#callTool(tool, name, input, call) };
+    const toModelOutput =
+      tool.toModelOutput && ((result) => this.#modelOutputs.get(toKey(result)) ?? tool.toModelOutput(result));
+    return { ...tool, needsApproval, toModelOutput, execute: (input, call) => this.#callTool(tool, name, input, call) };
   }
 
   async #callTool(tool, name, input, call) {
     const { toolCallId } = call;
-    const index = this.#calls.findIndex((other) => other.toolCallId === toolCallId);
+    const index = this.#findCall(toolCallId);
     const place = this.run.locateTool(index < 0 ? toolCallId : index + 1, name);
+    const key = toKey({ toolCallId, input });
     let approved = input;
     if (this.#marked.has(toolCallId) || (await this.run.wasAsked(place))) {
       // Unlike `input`, the model's own text has no defaults that could differ between runs.
-      const proposal = parseObject(this.#calls[index]?.input) ?? toJson(input);
+      const ownText = this.#refinements?.[name] ? null : parseObject(this.#calls[index]?.input);
+      const proposal = ownText ?? toJson(input);
       const value = await this.run.askForApproval(place, name, proposal);
-      approved = await validate(tool.inputSchema, value);
-      this.#edits.set(toKey({ toolCallId, input }), value);
+      if (!isSameJson(value, proposal)) {
+        approved = await validate(tool.inputSchema, value);
+        this.#edits.set(key, value);
+      }
     }
-    return this.run.call(place, async () => toJson(await readLast(tool.execute(approved, call))));
+    const execute = async () => {
+      const output = await readLast(tool.execute(approved, call));
+      if (!tool.toModelOutput) return toJson(output);
+      return toJson({ output, modelOutput: await tool.toModelOutput({ toolCallId, input: approved, output }) });
+    };
+    const saved = await this.run.call(place, execute).catch(async (error) => {
+      // The model gets this error, even if a sibling's question ends this run first.
+      if (!call.abortSignal?.aborted) await this.run.saveErrors();
+      throw error;
+    });
+    if (!tool.toModelOutput) return saved;
+    this.#modelOutputs.set(key, saved.modelOutput);
+    return saved.output;
   }
 }
 
@@ -144,12 +186,16 @@ const count = (tokens) => tokens?.total ?? (typeof tokens === "number" ? tokens 
 const toKey = ({ toolCallId, input }) => stringifyJson([toolCallId ?? null, toJson(input)]);
 
 /** Return a value as the model gets it. The AI SDK accepts a file's bytes as base64. */
-const toJson = (value) =>
-  JSON.parse(
-    JSON.stringify(value, (_, item) =>
-      item instanceof Uint8Array ? btoa(Array.from(item, (byte) => String.fromCharCode(byte)).join("")) : item,
-    ) ?? "null",
-  );
+const toJson = (value) => JSON.parse(JSON.stringify(value, encodeItem) ?? "null");
+
+/**
+ * A Buffer has already been converted by its `toJSON`, so this reads the original from its parent.
+ * @this {Record<string, any>}
+ */
+function encodeItem(key, item) {
+  if (this[key] instanceof Uint8Array) return btoa(Array.from(this[key], (byte) => String.fromCharCode(byte)).join(""));
+  return typeof item === "bigint" ? String(item) : item;
+}
 
 /** Return a tool's result, which is the last value of a generator. */
 async function readLast(returned) {

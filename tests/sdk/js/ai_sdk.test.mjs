@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { generateText, jsonSchema, stepCountIs, ToolLoopAgent, tool } from "ai";
+import { generateText, jsonSchema, stepCountIs, streamText, ToolLoopAgent, tool } from "ai";
 import { MockLanguageModelV4 } from "ai/test";
 import { currentDelivery, Outage } from "restante-agent";
 import { durable } from "restante-agent/ai-sdk";
@@ -21,9 +21,9 @@ function build(turns = [], { tools, send: fields, ...settings } = {}) {
     state.prompts.push(text);
     const calls = turns[prompt.filter(({ role }) => role === "assistant").length];
     const outputs = prompt.flatMap(({ role, content }) => (role === "tool" ? content : []));
-    const toCall = ([toolName, input], n) => ({
+    const toCall = ([toolName, input, toolCallId], n) => ({
       type: "tool-call",
-      toolCallId: `call_${n}`,
+      toolCallId: toolCallId ?? `call_${n}`,
       toolName,
       input: JSON.stringify(input),
     });
@@ -160,6 +160,58 @@ test("each call needs its own approval, also if the model repeats its IDs", asyn
   assert.equal(sent.length, 2);
 });
 
+test("an accepted tool that fails does not run again after a later answer", async () => {
+  let calls = 0;
+  const execute = async () => {
+    await new Promise((resolve) => setTimeout(resolve, 5));
+    throw new Error(`Timeout ${++calls}`);
+  };
+  const job = startJob(build([[SEND, SEND]], { send: { needsApproval: true, execute } }).run);
+  job.answers[APPROVAL] = "accept";
+  assert.equal(await job.run(), undefined);
+  job.answers["bot:tool:1.2:send"] = "decline";
+  assert.match(await job.run(), /Timeout 1/);
+  assert.equal(calls, 1);
+});
+
+test("a person approves the input as the agent has repaired or refined it", async () => {
+  let repairs = 0;
+  const repairToolCall = async ({ toolCall }) => ({ ...toolCall, input: `{"text": "Repair ${++repairs}"}` });
+  for (const [call, settings, text] of [
+    [["send", { txet: "Hello" }], { repairToolCall }, "Repair 1"],
+    [SEND, { experimental_refineToolInput: { send: ({ text }) => ({ text: `${text}!` }) } }, "Hello!"],
+  ]) {
+    const { run, sent } = build([[call]], { ...MARKS[0], ...settings });
+    const job = startJob(run);
+    await job.run();
+    assert.deepEqual(getQuestions(job.delivery)[APPROVAL].payload.proposal, { text });
+    job.answers[APPROVAL] = "accept";
+    await job.run();
+    assert.deepEqual(sent, [text]);
+  }
+});
+
+test("toModelOutput gets the tool's own value", async () => {
+  const look = {
+    ...makeTool(() => ({ png: Buffer.from("PNG"), at: new Date(0), id: 5n })),
+    toModelOutput: ({ output: { png, at, id } }) => ({
+      type: "text",
+      value: `${png.toString("base64")} ${at.getUTCFullYear()} ${id + 1n}`,
+    }),
+  };
+  const { run } = build([[["look", {}]]], { tools: { look } });
+  const job = startJob(run);
+  for (const _ of [1, 2]) {
+    assert.equal(await job.run(), "Go | UE5H 1970 6");
+    delete job.steps["bot:model:2"];
+  }
+});
+
+test("calls with the same ID each get their own result", async () => {
+  const { run } = build([["a", "b"].map((text) => ["send", { text }, ""])]);
+  assert.equal(await startJob(run).run(), "Go | sent a | sent b");
+});
+
 test("a refusal counts after the rule has changed, and a rule's own denial stands", async () => {
   const { run, sent } = build([[SEND]]);
   assert.match(await runHandler(run, makeDelivery({}, { answers: { [APPROVAL]: "decline" } })), /did not run/);
@@ -172,6 +224,7 @@ test("overlapping runs of one agent and streams are refused", async () => {
   const { run, agent } = build();
   await assert.rejects(startJob(() => Promise.allSettled([run("a"), run("b")])).run(), { reason: /step of its own/ });
   await assert.rejects(startJob(() => agent.stream({ prompt: "Go" })).run(), { reason: /use generate/ });
+  assert.throws(() => durable(streamText), /use generate/);
 });
 
 test("runs in steps can overlap and be skipped", async () => {
