@@ -37,7 +37,7 @@ erasure_reason_option = base.reason_option(
     "erase", examples=['restante event erase --tenant acme evt_… --reason "Request 4711"']
 )
 @base.tenant_option
-@click.argument("event_id")
+@click.argument("event_id", type=str.strip)
 @erasure_reason_option
 @base.yes_option
 def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:

@@ -85,7 +85,7 @@ def explain_missing_payload(session: Session, admin: AdminCaller, event: EventDe
 
 @base.command(examples=["restante event show evt_…", "restante event show evt_… --json > job.json"])
 @base.tenant_option
-@click.argument("event_id")
+@click.argument("event_id", type=str.strip)
 @unredacted_option
 def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     """Show an event's payload, steps, answers, attempts and run report.

@@ -69,6 +69,8 @@ def list_events(
             rows += page.items
             token = page.next_token
     output.print_page("events", Page(rows, token), _COLUMNS)
+    if not (rows or chosen.status or output.wants_json()):
+        output.print_notice("To list the events that are not due yet, add --status scheduled.")
 
 
 def _iter_pages(
@@ -96,7 +98,7 @@ def _iter_pages(
     examples=["restante event resend evt_…", "restante event resend evt_… --from-step draft"]
 )
 @base.tenant_option
-@click.argument("event_id")
+@click.argument("event_id", type=str.strip)
 @click.option(
     "--from-step",
     metavar="NAME",

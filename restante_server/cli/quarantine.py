@@ -50,7 +50,7 @@ _LISTED_FIELDS = (
 
 bulk_options = base.combine_options(
     base.tenant_option,
-    click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
+    click.argument("event_ids", metavar="[EVENT_ID]...", type=str.strip, nargs=-1),
     filter_options(QUARANTINE_FILTERS),
     click.option("--all", "select_all", is_flag=True, help="Select every quarantined event."),
     base.reason_option("An explanation for the audit log and for the timeline of each event."),
@@ -105,7 +105,7 @@ def _shorten(message: str | None) -> str | None:
     examples=["restante quarantine show --tenant acme\nevt_0198c5a1f3da7b28a0b2c4d6e8f01234"]
 )
 @base.tenant_option
-@click.argument("event_id")
+@click.argument("event_id", type=str.strip)
 @event_details.unredacted_option
 def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     """Show an event's error, history and payload.

@@ -45,12 +45,12 @@ def make_delivery(
     """Build the `Delivery` of a new event's first attempt.
 
     >>> assert handle(make_delivery({"order": 7}, answers={"refund": "accept"})) == "refunded"
-    >>> delivery = make_delivery(Path("job.json").read_bytes(), from_step="draft")
+    >>> delivery = make_delivery(Path("job.json"), from_step="draft")
 
     Args:
         payload: A JSON object, dataclass or Pydantic model. The handler gets a copy, as JSON.
-            Or the output of ``restante event show ID --json``, parsed or as text. That supplies the
-            event with its payload, steps and answers, and the other arguments override those.
+            Or the output of ``restante event show ID --json``, parsed, as text or as a `Path`. That
+            supplies the event with its payload, steps and answers, which other arguments override.
         steps: The results that earlier runs have saved with `Delivery.step`, by name.
         answers: The answers to `Delivery.ask`, by name. A person's is ``"accept"``, ``"decline"``,
             or a dict such as ``{"decision": "edit", "value": 5}``. An agent's is ``{"result": 42}``,

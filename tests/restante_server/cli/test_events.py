@@ -24,7 +24,8 @@ def test_list_has_titles_and_costs_and_needs_no_audit(cli: ServerCli, jobs: Jobs
     assert "result" not in row
     header, line = cli.run("event list --ordering-key k").stdout.splitlines()
     assert line[header.index("title") :] == "Ticket 7"
-    assert cli.run("event list --until 1d").stdout == "No events.\n"
+    empty = cli.run("event list --until 1d")
+    assert (empty.stdout, "--status scheduled" in empty.stderr) == ("No events.\n", True)
     assert cli.error("event list --since yesterday").startswith("Error: --since: ")
     assert cli.error("event list --all --sender nobody").startswith("Error: --sender: ")
     assert cli.list_audited() == []
@@ -75,6 +76,11 @@ def test_show_prints_text_as_text_and_one_short_line_for_a_step(cli: ServerCli, 
     shown = cli.json("event show", event_id)
     assert (shown["payload"], list(shown["steps"])) == ({"text": HOSTILE, "n": 10**30}, [HOSTILE])
     assert [entry["reason"] for entry in shown["timeline"]] == ["boom"]
+
+
+def test_show_ignores_the_space_around_a_pasted_id(cli: ServerCli, jobs: Jobs) -> None:
+    event_id = jobs.play()
+    assert cli.json("event show", f" {event_id}\r")["event_id"] == event_id
 
 
 def test_redacted_data_is_shown_only_on_request(cli: ServerCli, jobs: Jobs) -> None:

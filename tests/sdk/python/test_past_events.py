@@ -153,9 +153,10 @@ def test_step_runs_anew_and_arguments_override_the_past(past: PastJob) -> None:
     assert job == json.loads(past.text)
 
 
-def test_saved_file_opens_or_its_error_names_the_cause(past: PastJob) -> None:
+def test_saved_file_opens_or_its_error_names_the_cause(past: PastJob, tmp_path: Path) -> None:
     text = json.dumps(json.loads(past.text))
-    for saved in (f"\ufeff{text}", text.encode("utf-8-sig"), text.encode("utf-16")):
+    (file := tmp_path / "job.json").write_text(text, "utf-16")
+    for saved in (f"\ufeff{text}", text.encode("utf-8-sig"), text.encode("utf-16"), file):
         assert make_delivery(saved).event.steps == make_delivery(text).event.steps
     for damaged in (text[:-9].encode(), b"", '"é"'.encode("cp1252")):
         with pytest.raises(ValueError, match="not valid JSON"):

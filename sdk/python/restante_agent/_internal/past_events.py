@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from restante_agent import _json
@@ -34,6 +35,8 @@ def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
         ValueError: A text is no past event, or the event is incomplete or has no such step.
 
     """
+    if isinstance(given, Path):
+        given = given.read_bytes()
     if is_text := isinstance(given, str | bytes):
         given = _parse(given)
     if not (
