@@ -70,7 +70,7 @@ _SAVABLE_FIELDS = INPUT_FIELDS | {
     *("project", "force", "on_quarantine"),
     *("keep_payload_seconds_unit", "require_signatures", "protocol_mcp", "protocol_a2a"),
     *(SHOWN_FIELD, "edited", "preview"),
-    *("event", "counted", "sender", "status", "since", "until"),
+    *("event", "counted", "counted_events", "sender", "status", "since", "until"),
 }
 """The input fields, and the hidden fields and choices that accompany them."""
 _OMITTED_FIELDS = ("csrf", "step")

@@ -5,6 +5,8 @@ A parameter that the job cannot apply is an error. Ignoring it would cancel more
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from flask import Blueprint, flash, request, url_for
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
@@ -29,11 +31,15 @@ from restante.inbox.reading.event_filter import (
 )
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
+from restante.quarantine.selection import MAX_JOB_EVENTS, BulkSelection
 from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("bulk_cancel", __name__)
 
 MAX_LISTED_INBOXES = 10
+MAX_FORM_BYTES = 40 * MAX_JOB_EVENTS
+_COUNTED_FIELD = "counted_events"
+"""The ids of the events that the dry run counted, in hexadecimal and separated by spaces."""
 _EDITED_FIELD = "edited"
 """Marks the page's own filter form, in which a blank field means "Any"."""
 _PREVIEW_FIELD = "preview"
@@ -50,11 +56,16 @@ def confirm() -> Response:
 
 
 @blueprint.post("/events/cancel")
-@permission_required(Permission.EVENTS_CANCEL, draft_label="Cancel events", own_transactions=True)
+@permission_required(
+    Permission.EVENTS_CANCEL,
+    draft_label="Cancel events",
+    own_transactions=True,
+    max_bytes=MAX_FORM_BYTES,
+)
 def start() -> Response:
     """Start the job, if the dry run was for the filter on the screen. Otherwise, repeat the dry run.
 
-    Events that were published after the dry run are not cancelled.
+    The job takes only counted events, even if others have become pending since the dry run.
     """
     form = request.form.copy()
     if _PREVIEW_FIELD in form:
@@ -69,9 +80,12 @@ def start() -> Response:
     if message := forms.check_reason():
         return _render_form(selection, forms.FormError(errors={"audit_reason": message}))
     try:
-        job_request = _build_request(selection, forms.read_reason())
+        chosen = _select_events(selection)
     except InvalidFilter as invalid:
         return _render_form(selection.with_errors(invalid.problems))
+    counted = set(form.get(_COUNTED_FIELD, "").split())
+    chosen = replace(chosen, events=[id_ for id_ in chosen.events if id_.hex() in counted])
+    job_request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=forms.read_reason())
     response = run_transaction(lambda session: start_job(session, job_request))
     if chips := selection.chips():
         flash(f"Cancelling the events that match: {', '.join(map(' '.join, chips))}.")
@@ -81,7 +95,7 @@ def start() -> Response:
 def _read_selection(args: MultiDict[str, str]) -> EventSelection:
     """Read the selection. Raise InvalidInput for an error that the filter form cannot correct."""
     fields = without_blanks(args) if _EDITED_FIELD in args else args
-    own_fields = (_EDITED_FIELD, _PREVIEW_FIELD, SHOWN_FIELD)
+    own_fields = (_EDITED_FIELD, _PREVIEW_FIELD, _COUNTED_FIELD, SHOWN_FIELD)
     selection = run_transaction(
         lambda session: read_bulk_selection(session, CANCEL_FILTERS, fields, own_fields)
     )
@@ -94,22 +108,23 @@ def _read_selection(args: MultiDict[str, str]) -> EventSelection:
     return selection
 
 
-def _build_request(selection: EventSelection, reason: str) -> BulkRequest:
-    chosen = select_waiting(
+def _select_events(selection: EventSelection) -> BulkSelection:
+    return select_waiting(
         app_state().database,
         current_user.admin,
         selection.filter,
         event_ids=[parse_id(Prefix.EVENT, text) for text in selection.events],
         published_by=selection.counted_at,
     )
-    return BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=reason)
 
 
 def _render_form(selection: EventSelection, error: forms.FormError | None = None) -> Response:
-    admin, preview = current_user.admin, None
+    admin, preview, counted = current_user.admin, None, ""
     if (selection.fields or selection.events) and not selection.errors:
         try:
-            job_request = _build_request(selection, "")
+            chosen = _select_events(selection)
+            counted = " ".join(id_.hex() for id_ in chosen.events)
+            job_request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason="")
             preview = run_transaction(lambda session: jobs.preview_job(session, admin, job_request))
         except InvalidFilter as invalid:
             selection = selection.with_errors(invalid.problems)
@@ -122,6 +137,7 @@ def _render_form(selection: EventSelection, error: forms.FormError | None = None
             error=error,
             selection=selection,
             preview=preview,
+            counted_events=counted,
             inboxes=inboxes,
             names=load_names(session, [agent_id for agent_id, _ in inboxes]),
             reason=request.form.get("audit_reason", "")[: forms.MAX_REASON_LENGTH],

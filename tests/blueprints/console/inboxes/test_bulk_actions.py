@@ -11,6 +11,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.console.support.forms import read_fields
 from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.events import quarantine_events, settle
 from tests.support.world import Caller, World, verbs
 
 
@@ -167,3 +168,27 @@ def test_dry_run_counts_the_inboxes_that_it_does_not_list(world: World, bob: Cal
     browser = signed_in(world)
     browser.get("/events/cancel?project=main")
     assert "2 more inboxes 2 Events to cancel, in 12 inboxes 12" in browser.page.text
+
+
+def test_events_that_become_pending_after_the_dry_run_are_not_cancelled(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    (redriven,) = quarantine_events(alice, bob, "x")
+    bob.publish(alice)
+    (released,) = alice.claim()
+    (due,), (taken,), (counted,) = (bob.publish(alice, **e) for e in ({"delay_seconds": 5}, {}, {}))
+    browser, other = signed_in(world), signed_in(world, email="b@example.com")
+    browser.get("/events/cancel?recipient=alice&status=pending")
+    assert "Cancel 2 events" in browser.page.buttons()
+    alice.claim(limit=1)
+    settle(alice, released, "release")
+    other.get(f"/quarantine/redrive?event={redriven}")
+    other.send("/quarantine/redrive", audit_reason="Fixed", rollout="now")
+    run_bulk_jobs(world)
+    world.pass_time(6)
+    alice.get("A/inbox")
+    start_cancel(browser)
+    events = ({"event_id": redriven}, released, due, taken, counted)
+    assert [status_of(bob, e) for e in events] == [*["pending"] * 3, "claimed", "cancelled"]
+    browser.follow()
+    assert "When the job started Matching events 1" in browser.page.text
