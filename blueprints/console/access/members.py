@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -123,7 +124,11 @@ def revoke_passkeys(session: Session, member_id: str) -> Response:
 
 
 @blueprint.post("/members/<member_id>/role")
-@permission_required(Permission.MEMBERS_WRITE, sudo=SensitiveAction("Change role", [_ROLE]))
+@permission_required(
+    Permission.MEMBERS_WRITE,
+    sudo=SensitiveAction("Change role", [replace(_ROLE, label="New role")]),
+    shows=_show_role,
+)
 def set_role(session: Session, member_id: str) -> Response:
     """Change a member's role."""
     role = request.form.get("role", "")

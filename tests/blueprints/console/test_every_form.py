@@ -106,6 +106,7 @@ SHOWING_RULES = {
     "/members/<member_id>/enable",
     "/members/<member_id>/invitation",
     "/members/<member_id>/recovery",
+    "/members/<member_id>/role",
     "/schedules/<schedule_id>/delete",
     "/schedules/<schedule_id>/resume",
     "/services/<service_id>/credentials",

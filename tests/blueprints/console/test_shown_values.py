@@ -22,6 +22,7 @@ from tests.blueprints.console.support.publishing import make_schedule, make_sour
 from tests.blueprints.support.administration import run_bulk_jobs
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.events import quarantine_events, settle_next
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.databases.markers import find_marker
 from tests.support.world import Caller, World, verbs
@@ -313,7 +314,7 @@ def test_access_is_not_given_to_a_member_who_became_an_admin(
     if step == "enable":
         other.post(f"{page}/disable", {"csrf": other.token()})
     browser.get(page)
-    other.post(f"{page}/role", {"csrf": other.token(), "role": "tenant_admin"})
+    other.post(f"{page}/role", other.open_form(page) | {"role": "tenant_admin"})
     before = actions(world)
     assert browser.send(f"{page}/{step}").status_code == 409
     assert "Tenant admin" in browser.page.one("main").text
@@ -365,3 +366,16 @@ def test_changed_schedule_and_source_are_not_deleted(
     other.get(f"/sources/{source}/edit")
     other.send(f"/sources/{source}/edit", name="production")
     assert browser.send(f"/sources/{source}/delete").status_code == 409
+
+
+def test_stale_demotion_does_not_raise_a_role(world: World, browser: Browser) -> None:
+    colleague = make_member(world, role=Role.TENANT_ADMIN, email="new@example.com")
+    other = signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
+    page = f"/members/{colleague.public_id}"
+    browser.get(page)
+    other.get(page)
+    other.send(f"{page}/role", role="reviewer")
+    assert browser.send(f"{page}/role", role="operator").status_code == 409
+    assert "Before Tenant admin Now Reviewer" in browser.page.text
+    assert "New role Operator" in browser.page.text
+    assert browser.send(f"{page}/role").status_code == 303

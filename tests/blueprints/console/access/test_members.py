@@ -78,7 +78,7 @@ def test_role_change_ends_sessions_and_applies_at_next_sign_in(
     assert his.get("/overview").headers["Location"].startswith("/sign-in")
     his.signs_in(staff)
     assert his.get("/settings").status_code == 200
-    assert admin.post(f"{path}/role", {"csrf": admin.token(), "role": "king"}).status_code == 422
+    assert admin.post(f"{path}/role", admin.open_form(path) | {"role": "king"}).status_code == 422
 
 
 def test_member_can_be_disabled_and_enabled(world: World, admin: Browser) -> None:
