@@ -26,7 +26,12 @@ from restante.models.audit import AuditEntry
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_amended_payload, check_may_amend
-from restante.quarantine.selection import BulkSelection, select_by_filter, select_by_ids
+from restante.quarantine.selection import (
+    BulkSelection,
+    has_newer_quarantine,
+    select_by_filter,
+    select_by_ids,
+)
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows, get_or_raise, insert_many
 from restante.storage.pagination import Page, fetch_page
@@ -59,6 +64,7 @@ class BulkRequest:
             CANCEL, the result of `select_waiting`.
         amended_payload: The new payload, for AMEND.
         expected: The total from a dry run. The job is rejected if the total has changed.
+        counted_at: The time of a dry run. The job is rejected if an event was quarantined later.
         canary: Process one event first, and the rest only after that event is completed.
     """
 
@@ -68,6 +74,7 @@ class BulkRequest:
     force: bool = False
     amended_payload: bytes | None = None
     expected: int | None = None
+    counted_at: datetime | None = None
     canary: bool = False
 
 
@@ -118,7 +125,8 @@ def start_job(session: Session, admin: AdminCaller, request: BulkRequest) -> byt
     Raises:
         ValidationFailed: A named event is not in the tenant's quarantine, or cannot be redriven or
             amended.
-        SelectionChanged: The number of events differs from `request.expected`.
+        SelectionChanged: The number of events differs from `request.expected`, or an event was
+            quarantined after `request.counted_at`.
         PermissionDenied: The caller lacks the permission, or amends a payload that is redacted.
     """
     selection = _select_events(session, admin, request)
@@ -128,6 +136,10 @@ def start_job(session: Session, admin: AdminCaller, request: BulkRequest) -> byt
             "/expected",
             f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
             "dry run and use its count.",
+        )
+    if request.counted_at and has_newer_quarantine(session, selection.events, request.counted_at):
+        raise SelectionChanged.at(
+            "/event_ids", "has an event that was quarantined after the dry run. Repeat the dry run."
         )
     canary = request.canary and request.action is BulkAction.REDRIVE
     job_id = insert_job(

@@ -27,7 +27,7 @@ from restante.models.accounts import Client
 from restante.models.inbox import EventContent, EventFailure, Inbox, InboxEvent, OrderingKey
 from restante.models.types import AnySelect, not_null
 from restante.quarantine.redrive import DEDUP_HORIZON
-from restante.storage.clock import CLOCK_TOLERANCE
+from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.numbering import Numbering, count_positions
 from restante.storage.text import equals_text
 
@@ -304,3 +304,10 @@ def was_quarantined_by(moment: datetime, now: datetime) -> ColumnElement[bool]:
     """
     at = EventFailure.quarantined_at
     return (at <= moment) | (at > now + CLOCK_TOLERANCE)
+
+
+def has_newer_quarantine(session: Session, event_ids: Sequence[bytes], moment: datetime) -> bool:
+    """Return whether any of these quarantined events moved to quarantine after `moment`."""
+    is_newer = ~was_quarantined_by(moment, database_now(session))
+    query = select(EventFailure.event_id).where(EventFailure.event_id.in_(event_ids), is_newer)
+    return session.scalar(query.limit(1)) is not None

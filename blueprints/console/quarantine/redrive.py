@@ -196,9 +196,11 @@ def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
     if action is BulkAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
         return _show_error(session, action, error, "typed")
+    selection = _read_selection(session, form)
     order = jobs.BulkRequest(
         action=action,
-        chosen=_read_selection(session, form).target,
+        chosen=selection.target,
+        counted_at=selection.counted_at if selection.events else None,  # A filter ends there.
         reason=forms.read_reason(),
         force=force,
         canary=form.get("rollout") != "now",

@@ -379,3 +379,19 @@ def test_stale_demotion_does_not_raise_a_role(world: World, browser: Browser) ->
     assert "Before Tenant admin Now Reviewer" in browser.page.text
     assert "New role Operator" in browser.page.text
     assert browser.send(f"{page}/role").status_code == 303
+
+
+@pytest.mark.parametrize("action", ["/quarantine/discard", "/quarantine/redrive"])
+def test_selected_event_that_failed_again_is_counted_again(
+    world: World, browser: Browser, alice: Caller, bob: Caller, action: str
+) -> None:
+    (event_id,), other = quarantine_events(alice, bob, "x"), signed_in(world, email="b@example.com")
+    browser.get(f"{action}?event={event_id}")
+    world.pass_time(1)
+    other.get(f"/quarantine/redrive?event={event_id}")
+    other.send("/quarantine/redrive", audit_reason="Fixed", rollout="now")
+    run_bulk_jobs(world)
+    settle_next(alice, "reject", reason="Another cause")
+    browser.submit(action, audit_reason="Obsolete", typed="1")
+    assert "The matching events changed" in browser.page.text
+    assert "/jobs/" in browser.send(action, typed="1").location
