@@ -10,6 +10,7 @@ publish in the project. All other callers get NotFound.
 
 from __future__ import annotations
 
+import hmac
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
@@ -26,6 +27,7 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
+from restante.crypto import derive_key
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.events.publication import Publication
@@ -183,6 +185,17 @@ def load_publication(session: Session, schedule: Schedule) -> Publication:
         Schedule.payload,
     )
     return load_template(fetch_one(session, query.where(Schedule.schedule_id == schedule.id)))
+
+
+def load_event_version(session: Session, schedule: Schedule, secret_key: str) -> str:
+    """Return a text that changes whenever the event of a schedule from `get_schedule` does.
+
+    The hash has a key, so that nobody can use it to guess a redacted value.
+    """
+    query = select(Schedule.event_fields, Schedule.payload)
+    row = fetch_one(session, query.where(Schedule.schedule_id == schedule.id))
+    content = b"%b%d%b%b" % (schedule.id, schedule.coalesces, row.event_fields, row.payload)
+    return hmac.digest(derive_key(secret_key, "schedule versions"), content, "sha256")[:8].hex()
 
 
 def list_schedules(

@@ -150,11 +150,13 @@ def _show_schedule(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
     publication = manage.load_publication(session, schedule)
     recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
     names = load_names(session, recipients)
+    version = manage.load_event_version(session, schedule, app_state().settings.secret_keys[0])
     return {
         "Schedule": schedule.name,
         "Time": f"{schedule.cron} ({schedule.timezone})",
         "Type": publication.type,
         "Recipients": "\n".join(names.get(public_id, public_id) for public_id in recipients),
+        "Event": f"Version {version} of the payload and the options",
     }
 
 

@@ -395,3 +395,17 @@ def test_selected_event_that_failed_again_is_counted_again(
     browser.submit(action, audit_reason="Obsolete", typed="1")
     assert "The matching events changed" in browser.page.text
     assert "/jobs/" in browser.send(action, typed="1").location
+
+
+@pytest.mark.parametrize("change", [{"payload": {"pin": "hush"}}, {"ordering_key": "hush"}])
+def test_schedule_with_a_replaced_event_is_not_resumed(
+    browser: Browser, alice: Caller, change: dict[str, Any]
+) -> None:
+    path = f"schedules/{make_schedule(alice, alice)}"
+    browser.get(f"/{path}")
+    browser.submit(f"/{path}/pause")
+    event = {"recipients": [alice.id], "project": "main", "type": "report.due", "payload": {}}
+    assert alice.call("PATCH", path, json={"event": event | change}).status_code == 200
+    assert browser.send(f"/{path}/resume").status_code == 409
+    assert "hush" not in browser.answer.text
+    assert browser.send(f"/{path}/resume").status_code == 303
