@@ -127,11 +127,13 @@ class EditForm(Form):
         fingerprints: The hidden fields that a form needs for `save`.
         error_format: The sentence for a `problem` that the engine reports, with the field's `label`.
         empty_label: How the message about a conflict describes an empty value.
+        linked: Fields that grant something together. Editing one conflicts with a change to any.
     """
 
     error: FormError | None = None
     error_format = "{problem}"
     empty_label = "empty"
+    linked: frozenset[str] = frozenset()
 
     def __init__(self, stored: object = None, **values: Any) -> None:
         values = {name: getattr(stored, name, None) for name in self.list_names()} | values
@@ -178,16 +180,19 @@ class EditForm(Form):
         return None
 
     def _save_edits(self, change: Callable[[dict[str, Any]], object]) -> None:
-        changes, conflicts = {}, {}
+        changes, stale = {}, {}
         for field in cast("Iterable[EditField]", self):
             shown = request.form.get(FINGERPRINT_PREFIX + field.name)
             stored = _fingerprint(field.object_data)
-            if _fingerprint(field.data) not in (shown, stored):
+            if _fingerprint(field.data) == stored:
+                continue
+            if _fingerprint(field.data) != shown:
                 changes[field.name] = field.data
-                if stored != shown:  # A missing fingerprint also counts as a conflict.
-                    current = field.describe(field.object_data) or self.empty_label
-                    conflicts[field.name] = _CONFLICT.format(current)
-        if conflicts:
+            if stored != shown:  # A missing fingerprint also counts as a conflict.
+                current = field.describe(field.object_data) or self.empty_label
+                stale[field.name] = _CONFLICT.format(current)
+        affected = {*changes, *(self.linked if changes.keys() & self.linked else ())}
+        if conflicts := {name: text for name, text in stale.items() if name in affected}:
             self.error = FormError(errors=conflicts, status=409)
             # Show the other fields as they are now, so that saving again does not revert them.
             for name in self.data.keys() - changes.keys():

@@ -83,6 +83,7 @@ class SourceForm(edit_form.EditForm):
     title_from = edit_form.TextField("Title field", optional=True)
 
     error_format = "The {label} {problem}"
+    linked = frozenset({"project", "recipients", "types"})
 
     def describe_error(self, error: RestanteError) -> FormError:
         if isinstance(error, RecipientRefused):

@@ -409,3 +409,20 @@ def test_schedule_with_a_replaced_event_is_not_resumed(
     assert browser.send(f"/{path}/resume").status_code == 409
     assert "hush" not in browser.answer.text
     assert browser.send(f"/{path}/resume").status_code == 303
+
+
+@pytest.mark.parametrize("is_recipient_first", [False, True])
+def test_source_sends_a_recipient_only_the_types_that_were_shown(
+    world: World, browser: Browser, alice: Caller, bob: Caller, *, is_recipient_first: bool
+) -> None:
+    path = f"/sources/{make_source(world, alice, types=['github.push'])}/edit"
+    other = signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
+    edits = [{"types": "github.*"}, {"recipients": "alice\nbob"}]
+    theirs, mine = reversed(edits) if is_recipient_first else edits
+    browser.get(path)
+    other.get(path)
+    assert other.send(path, **theirs).status_code == 303
+    assert browser.send(path, **mine).status_code == 409
+    assert "Someone else changed this setting" in browser.page.text
+    assert (theirs | mine).items() <= browser.page.form(path).items()
+    assert browser.send(path).status_code == 303
