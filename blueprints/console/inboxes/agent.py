@@ -33,7 +33,9 @@ from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
 from restante.lifecycle import Status
-from restante.models.accounts import AgentProtocol, ClientStatus, PrincipalKind
+from restante.models.accounts import AgentProtocol, Client, ClientStatus, PrincipalKind
+from restante.models.schedules import Schedule
+from restante.models.sources import Source
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
@@ -244,8 +246,20 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
     return _render_removal(session, agent_id)
 
 
-def _show_status(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
-    return {"Status": load_inbox(session, ids["agent_id"]).agent.status}
+def _show_use(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    agent = load_inbox(session, ids["agent_id"]).agent
+    sources = list_sources_of(session, current_user.admin, agent.public_id)
+    return _describe_use(agent, list_dependent_schedules(session, agent), sources)
+
+
+def _describe_use(
+    agent: Client, schedules: list[Schedule], sources: list[Source]
+) -> dict[str, str]:
+    return {
+        "Status": agent.status,
+        "Schedules": "\n".join(schedule.name for schedule in schedules),
+        "Sources": "\n".join(source.name for source in sources),
+    }
 
 
 def _count_unfinished(inbox: InboxOverview) -> int:
@@ -253,7 +267,7 @@ def _count_unfinished(inbox: InboxOverview) -> int:
 
 
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Permission.AGENTS_WRITE, shows=_show_status, draft_label="Remove agent")
+@permission_required(Permission.AGENTS_WRITE, shows=_show_use, draft_label="Remove agent")
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason, the typed name and the count.
 
@@ -286,21 +300,23 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         session, admin, PrincipalKind.AGENT, agent_id, limit=REMOVAL_COUNT_CAP
     )
     callbacks = list_for_review(session, admin, limit=REMOVAL_COUNT_CAP, agent_id=inbox.agent.id)
+    schedules = list_dependent_schedules(session, inbox.agent)
+    sources = list_sources_of(session, admin, inbox.agent.public_id)
     return render_form(
         "console/inboxes/agent_remove.html",
         error=error,
         inbox=inbox,
         agent=inbox.agent,
         count_cap=INBOX_COUNT_CAP,
-        shown={"Status": inbox.agent.status},
+        shown=_describe_use(inbox.agent, schedules, sources),
         counted="" if error and error.status == 409 else _count_unfinished(inbox),
         in_flight=count_held(session, admin, inbox.agent.id),
         assignment_count_cap=COUNT_CAP,
         grants=len(get_grants(session, inbox.agent.id)),
         credentials=len(credentials.items),
         callbacks=len(callbacks.items),
-        schedules=list_dependent_schedules(session, inbox.agent),
-        sources=list_sources_of(session, admin, inbox.agent.public_id),
+        schedules=schedules,
+        sources=sources,
         reason=request.form.get("audit_reason", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
     )

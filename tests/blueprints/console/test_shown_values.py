@@ -426,3 +426,17 @@ def test_source_sends_a_recipient_only_the_types_that_were_shown(
     assert "Someone else changed this setting" in browser.page.text
     assert (theirs | mine).items() <= browser.page.form(path).items()
     assert browser.send(path).status_code == 303
+
+
+def test_agent_is_not_removed_with_senders_that_the_page_did_not_name(
+    world: World, browser: Browser, alice: Caller, bob: Caller
+) -> None:
+    action = f"/inboxes/{alice.id}/remove"
+    browser.get(action)
+    make_schedule(bob, alice)
+    assert browser.send(action, typed="alice").status_code == 409
+    assert "Schedules Before None Now report" in browser.page.text
+    make_source(world, alice)
+    assert browser.send(action).status_code == 409
+    assert "Sources Before None Now hub" in browser.page.text
+    assert browser.send(action).status_code == 303
