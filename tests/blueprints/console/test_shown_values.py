@@ -440,3 +440,12 @@ def test_agent_is_not_removed_with_senders_that_the_page_did_not_name(
     assert browser.send(action).status_code == 409
     assert "Sources Before None Now hub" in browser.page.text
     assert browser.send(action).status_code == 303
+
+
+def test_erasure_says_that_it_cancels_unfinished_copies(
+    browser: Browser, alice: Caller, bob: Caller
+) -> None:
+    (event,) = bob.publish(alice)
+    settle_next(alice, "ack")
+    browser.get(f"/events/{event['event_id']}/erase")
+    assert "Copies that have not finished are cancelled" in browser.page.text
