@@ -14,6 +14,7 @@ from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.json_viewer import MAX_RAW_BYTES, format_json
 from blueprints.console.common.lookups import load_names
+from blueprints.console.common.shown import list_differences
 from blueprints.console.quarantine.line_diff import diff_lines
 from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
@@ -32,13 +33,15 @@ from restante_server.extensions import app_state
 
 blueprint = Blueprint("amend", __name__)
 
+_NOT_PREVIEWED = "You edited the payload after the preview. Review the new changes below."
+
 
 @blueprint.post("/events/<event_id>/amend")
 @permission_required(
     Permission.EVENTS_REDRIVE, draft_label="Preview changes", max_bytes=BodyLimit.PAYLOAD_FORM
 )
 def single(session: Session, event_id: str) -> ResponseReturnValue:
-    """Open the editor, or preview a submitted `payload`. With `step=go`, apply the change."""
+    """Open the editor, or preview a submitted `payload`. With `step=go`, apply what was previewed."""
     admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
@@ -71,7 +74,10 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         elif error is None and step == "go" and needs_force and not order.force:
             error = "This event might run twice or in the wrong order. Select “Amend anyway” to continue."
             field = "force"
-    if step == "go" and error is None:
+    problem = forms.FormError(error, field) if error else None
+    if step == "go" and problem is None and list_differences({"Payload": edited}):
+        problem = forms.FormError(_NOT_PREVIEWED, status=409)
+    if step == "go" and problem is None:
         try:
             copy_id = amend_now(session, admin, order)
         except (ValidationFailed, *SKIPPED_ERRORS):
@@ -83,7 +89,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         labels=load_labels(session, admin, [event.event_id]),
         json_text=edited,
         reason=forms.read_typed_reason(),
-        error=forms.FormError(error, field) if error else None,
+        error=problem,
         needs_force=needs_force,
         force=order.force,
         checked=is_edited,

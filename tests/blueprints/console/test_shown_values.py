@@ -449,3 +449,15 @@ def test_erasure_says_that_it_cancels_unfinished_copies(
     settle_next(alice, "ack")
     browser.get(f"/events/{event['event_id']}/erase")
     assert "Copies that have not finished are cancelled" in browser.page.text
+
+
+def test_payload_that_was_edited_after_the_preview_is_previewed_again(
+    browser: Browser, alice: Caller, bob: Caller
+) -> None:
+    path = f"/events/{quarantine_events(alice, bob, 'x')[0]}/amend"
+    browser.post(path, {"csrf": browser.token(), "step": "check", "payload": '{"n": 2}'})
+    assert browser.send(path, step="go", payload='{"n": 999}').status_code == 409
+    assert alice.claim() == []
+    assert browser.page.text.count("999") == 2  # It is in the box and in the diff.
+    assert browser.send(path, step="go").status_code == 303
+    assert alice.claim()[0]["payload"] == {"n": 999}
