@@ -12,6 +12,7 @@ from werkzeug import Response
 from blueprints.console.access.scope_editor import load_editor
 from blueprints.console.common import current_user, new_secrets, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors, paging
+from blueprints.console.common.lookups import describe_access
 from blueprints.console.common.sensitive_actions import SensitiveAction, Value
 from blueprints.console.onboarding.snippets import format_environment
 from restante.accounts.clients import list_clients, read_client
@@ -108,8 +109,7 @@ def show(session: Session, service_id: str) -> ResponseReturnValue:
 
 def _show_access(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
     service = read_client(session, current_user.admin, SERVICE, ids["service_id"])
-    scopes = sorted(map(str, get_grants(session, service.id)))
-    return {"Status": service.status, "Scopes": "\n".join(scopes) or "None"}
+    return describe_access(session, service)
 
 
 @blueprint.post("/services/<service_id>/credentials")

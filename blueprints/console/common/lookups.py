@@ -8,6 +8,7 @@ from sqlalchemy.orm import Session
 
 from blueprints.console.common.user import current_user
 from restante.accounts.clients import read_client
+from restante.accounts.grants import get_grants
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
@@ -30,3 +31,9 @@ def load_live_client(session: Session, kind: PrincipalKind, public_id: str) -> C
     if client.status is ClientStatus.REMOVED:
         raise NotFound
     return client
+
+
+def describe_access(session: Session, client: Client) -> dict[str, str]:
+    """Return the shown values of a form that enables an agent or a service, or creates its secret."""
+    scopes = sorted(map(str, get_grants(session, client.id)))
+    return {"Status": client.status, "Scopes": "\n".join(scopes) or "None"}

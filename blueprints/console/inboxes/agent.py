@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -20,7 +21,12 @@ from blueprints.console.common.forms import (
     read_reason,
 )
 from blueprints.console.common.history_charts import load_charts
-from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.lookups import (
+    describe_access,
+    load_live_client,
+    load_names,
+    load_slugs,
+)
 from restante.accounts.agents import change_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
@@ -109,8 +115,14 @@ def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **contex
         count_cap=INBOX_COUNT_CAP,
         may_erase=current_user.can(Permission.DATA_ERASE) and is_removed,
         may_change=current_user.can(Permission.AGENTS_WRITE) and not is_removed,
+        describe_access=partial(describe_access, session, inbox.agent),
         **context,
     )
+
+
+def show_access(session: Session, ids: Mapping[str, str]) -> dict[str, str]:
+    """Return the status and the scopes of the agent in a form's URL, or raise NotFound."""
+    return describe_access(session, load_live_client(session, PrincipalKind.AGENT, ids["agent_id"]))
 
 
 def load_inbox(session: Session, agent_id: str) -> InboxOverview:

@@ -13,7 +13,7 @@ from werkzeug import Response
 from blueprints.console.common import current_user, forms, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction, name_targets
-from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from blueprints.console.inboxes.agent import load_inbox, render_agent_page, show_access
 from blueprints.console.onboarding.snippets import format_environment
 from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
@@ -40,7 +40,9 @@ def index(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
-@permission_required(Permission.CREDENTIALS_WRITE, sudo=SensitiveAction("Create client secret"))
+@permission_required(
+    Permission.CREDENTIALS_WRITE, sudo=SensitiveAction("Create client secret"), shows=show_access
+)
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
     try:

@@ -23,7 +23,7 @@ from blueprints.console.common.responses import (
     format_csv_row,
 )
 from blueprints.console.common.search_steps import is_search_step, search_paging
-from blueprints.console.inboxes.agent import render_agent_page
+from blueprints.console.inboxes.agent import render_agent_page, show_access
 from restante.accounts.agents import pause_agent, pause_agents
 from restante.accounts.clients import get_client
 from restante.audit.entries import Action
@@ -173,7 +173,7 @@ def disable(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")
-@permission_required(Permission.AGENTS_WRITE)
+@permission_required(Permission.AGENTS_WRITE, shows=show_access, draft_label="Enable agent")
 def enable(session: Session, agent_id: str) -> Response:
     """Enable a disabled agent."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.ACTIVE)

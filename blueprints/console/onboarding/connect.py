@@ -14,7 +14,7 @@ from blueprints.console.common.forms import FormError
 from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.sensitive_actions import SensitiveAction
-from blueprints.console.inboxes.agent import load_inbox, render_agent_page
+from blueprints.console.inboxes.agent import load_inbox, render_agent_page, show_access
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.tenants import load_protocols, requires_signatures
@@ -39,6 +39,7 @@ def show(session: Session, agent_id: str) -> Response:
 @permission_required(
     Permission.CREDENTIALS_WRITE,
     sudo=SensitiveAction("Create client secret", hidden=["project", "client"]),
+    shows=show_access,
 )
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it inside the snippets once."""

@@ -102,6 +102,9 @@ def test_refused_form_keeps_its_text_and_its_buttons(server: SeededServer) -> No
 SHOWING_RULES = {
     "/callbacks/<callback_id>/approve",
     "/callbacks/<callback_id>/resume",
+    "/inboxes/<agent_id>/connect",
+    "/inboxes/<agent_id>/credentials/secret",
+    "/inboxes/<agent_id>/enable",
     "/inboxes/<agent_id>/remove",
     "/members/<member_id>/enable",
     "/members/<member_id>/invitation",

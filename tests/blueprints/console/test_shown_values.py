@@ -461,3 +461,20 @@ def test_payload_that_was_edited_after_the_preview_is_previewed_again(
     assert browser.page.text.count("999") == 2  # It is in the box and in the diff.
     assert browser.send(path, step="go").status_code == 303
     assert alice.claim()[0]["payload"] == {"n": 999}
+
+
+@pytest.mark.parametrize(
+    ("tab", "step"),
+    [("credentials", "credentials/secret"), ("connect", "connect"), ("grants", "enable")],
+)
+def test_access_is_not_given_to_an_agent_that_gained_scopes(
+    world: World, agent: Caller, owner: Member, service: Caller, tab: str, step: str
+) -> None:
+    browser, page = signed_in(world, owner), f"/inboxes/{agent.id}"
+    if step == "enable":
+        service.post(f"admin/agents/{agent.id}/disable")
+    browser.get(f"{page}/{tab}")
+    set_grants(world, agent, ["agent:*:publish"])
+    assert browser.send(f"{page}/{step}").status_code == 409
+    assert "agent:*:publish" in browser.page.text
+    assert browser.send(f"{page}/{step}").status_code == 303

@@ -136,7 +136,7 @@ def test_replay_back_and_second_tab_do_not_repeat_the_action(
     world: World, browser: Browser, key: Authenticator, agent: Caller
 ) -> None:
     path, before = f"/inboxes/{agent.id}/credentials/secret", count_secrets(world)
-    url = submit(browser, path)
+    url = submit(browser, path, **browser.open_form(path.removesuffix("/secret")))
     first_tab, second_tab = PasskeyForm.open(browser, url), PasskeyForm.open(browser, url)
     assert confirm(first_tab, key) == 303
     result = browser.answer.location
@@ -151,7 +151,8 @@ def test_form_that_was_sent_twice_is_completed_once(
     world: World, browser: Browser, key: Authenticator, agent: Caller
 ) -> None:
     path, before = f"/inboxes/{agent.id}/credentials/secret", count_secrets(world)
-    tabs = [PasskeyForm.open(browser, submit(browser, path, form_key="same")) for _ in range(2)]
+    form = browser.open_form(path.removesuffix("/secret")) | {"form_key": "same"}
+    tabs = [PasskeyForm.open(browser, submit(browser, path, **form)) for _ in range(2)]
     assert [confirm(tab, key) for tab in tabs] == [303, 404]
     assert count_secrets(world) == before + 1
 
