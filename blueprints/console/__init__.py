@@ -16,6 +16,7 @@ from blueprints.console.callbacks import callback_health
 from blueprints.console.callbacks.callback_status import callback_status_label
 from blueprints.console.common import errors, filter_bar, filters, layout, responses, return_link
 from blueprints.console.common.cookies import FlashSessionInterface
+from blueprints.console.common.drafts import list_typed_text
 from blueprints.console.common.event_selection import FILTER_LABELS
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
@@ -83,6 +84,7 @@ def install(app: Flask) -> None:
         default_keep_payload_days=DEFAULT_KEEP_PAYLOAD_DAYS,
         get_form_key=get_form_key,
         encode_shown=encode_shown,
+        list_typed_text=list_typed_text,
         reason_texts=REASON_TEXTS,
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,

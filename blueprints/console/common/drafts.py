@@ -73,6 +73,8 @@ _SAVABLE_FIELDS = INPUT_FIELDS | {
     *("event", "counted", "counted_events", "sender", "status", "since", "until"),
 }
 """The input fields, and the hidden fields and choices that accompany them."""
+_NOT_TYPED = ("scope", "grant", "previous_grant", "typed")
+_TYPED_LABELS = {"audit_reason": "Reason", "cron": "Expression", "timezone": "Time zone"}
 _OMITTED_FIELDS = ("csrf", "step")
 """Without `step`, an amended payload is previewed again."""
 _ENCRYPTED_FIELDS = ("user_code", SHOWN_FIELD)
@@ -95,16 +97,31 @@ def save_form(session: Session, owner: SignedIn | Member) -> str | None:
 
     """
     fields = [item for item in request.form.items(multi=True) if item[0] not in _OMITTED_FIELDS]
-    names = {
-        re.sub(r"^field-[0-9]+$", "field-N", name)
-        for name, _ in fields
-        if not name.startswith(FINGERPRINT_PREFIX)
-    }
+    names = {_generalize(name) for name, _ in fields if not name.startswith(FINGERPRINT_PREFIX)}
     if not names <= _SAVABLE_FIELDS or not names & INPUT_FIELDS:
         return None
     if request.query_string:
         fields.append((QUERY_FIELD, request.query_string.decode("ascii", "replace")))
     return _save_if_it_fits(session, owner, Draft(request.path, referring_page(), tuple(fields)))
+
+
+def list_typed_text() -> list[tuple[str, str]]:
+    """Return the labels and texts of the submitted input, for a page that cannot offer the form."""
+    return [
+        (_label_field(name), text)
+        for name, text in request.form.items()
+        if _generalize(name) in INPUT_FIELDS and name not in _NOT_TYPED and text.strip()
+    ]
+
+
+def _generalize(name: str) -> str:
+    return re.sub(r"^field-[0-9]+$", "field-N", name)
+
+
+def _label_field(name: str) -> str:
+    if name.startswith("field-"):
+        return "Field of the proposal"
+    return _TYPED_LABELS.get(name) or name.replace("_", " ").capitalize()
 
 
 def save_sensitive_form(

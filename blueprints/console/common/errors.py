@@ -10,10 +10,16 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from blueprints.api_common import problems
 from blueprints.api_common.call import request_id
-from blueprints.console.common import responses
+from blueprints.console.common import drafts, responses
 from blueprints.console.common.cookies import SESSION_COOKIE, find_theme, read_cookie
 from blueprints.console.common.forms import InvalidInput
-from blueprints.console.common.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
+from blueprints.console.common.guard import (
+    CsrfFailed,
+    SignedOut,
+    WrongHost,
+    is_background_request,
+    is_same_origin,
+)
 from blueprints.console.common.layout import NAV_ITEMS, SETTINGS_TABS
 from blueprints.console.common.responses import ErrorPage
 from blueprints.console.common.return_link import find_return_url
@@ -110,6 +116,8 @@ def render_error(error: Exception) -> Response:
     if page is _SERVER_ERROR:
         problems.log_unexpected_error(error)
     text = f"{error} {page.text}" if isinstance(error, PermissionDenied) else page.text
+    if page is _NOT_FOUND and request.method == "POST":
+        text += " Nothing was saved."
     if htmx and request.method == "POST":
         message = f"{page.title}. {text} Request ID: {request_id(request)}"
         return responses.render_form_error(message, page.status)
@@ -117,12 +125,15 @@ def render_error(error: Exception) -> Response:
     suggest = page is _NOT_FOUND and request.url_rule and read_cookie(SESSION_COOKIE) is not None
     lists = (*NAV_ITEMS, *SETTINGS_TABS) if suggest else ()
     sections = [item for item in lists if request.path.startswith(f"{item.path}/")]
+    # Only the guard may parse a body, within its limits. Other sites must not put text on the page.
+    has_own_form = "form" in vars(request) and request.method == "POST" and is_same_origin()
     html = render_template(
         "console/error.html",
         request_id=request_id(request),
         theme=find_theme(),
         title=page.title,
         text=text,
+        typed_text=drafts.list_typed_text() if has_own_form else (),
         public_url=app_state().settings.public_url if isinstance(error, WrongHost) else None,
         back_url=find_return_url() or (error.back_url if isinstance(error, InvalidInput) else None),
         sign_in_url=responses.sign_in_url() if isinstance(error, SignedOut) else None,

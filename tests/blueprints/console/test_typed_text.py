@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.console.support.callbacks import make_callback_setup
 from tests.blueprints.console.support.questions import ask
-from tests.blueprints.support.administration import administrator, change
+from tests.blueprints.support.administration import administrator, change, run_bulk_jobs
 from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, verbs
 
@@ -86,3 +86,36 @@ def test_confirmation_shows_a_list_as_lines(world: World) -> None:
     browser.post("/sources/new", {"csrf": browser.token(), "recipients": "alice\r\nbob"})
     browser.follow()
     assert "alice\nbob" in browser.page.one("dl", id="action").raw
+
+
+def test_amended_payload_is_shown_if_the_event_has_left_the_quarantine(
+    world: World, admin: Browser, alice: Caller, bob: Caller
+) -> None:
+    (event_id,) = quarantine_events(alice, bob, "x")
+    admin.get(f"/quarantine/redrive?event={event_id}")
+    admin.send("/quarantine/redrive", rollout="now")
+    run_bulk_jobs(world)
+    form = {"csrf": admin.token(), "step": "check", "payload": '{"n": "<b>"}'}
+    assert admin.post(f"/events/{event_id}/amend", form).status_code == 409
+    assert admin.page.one("textarea").text == form["payload"]
+
+
+def test_reviewer_who_was_removed_from_the_inbox_keeps_the_answer(
+    world: World, alice: Caller
+) -> None:
+    browser = signed_in(world, role=Role.REVIEWER)
+    inbox, admin = world.agent("acme", "approvals", verbs("main")), administrator(world, "acme")
+    change(admin, inbox, answered_by=["ops@example.com"])
+    path = f"/questions/{ask(alice, inbox, {'text': 'Deploy?'})}"
+    browser.get(path)
+    change(admin, inbox, answered_by=[])
+    assert browser.send(path, decision="respond", response="Not <b>today").status_code == 404
+    assert "Nothing was saved" in browser.page.text
+    assert browser.page.one("textarea").text == "Not <b>today"
+
+
+def test_error_page_shows_no_secret_and_no_text_from_another_site(admin: Browser) -> None:
+    path, form = "/sources/src_0/secret", {"csrf": admin.token(), "name": "Mine", "secret": "hush"}
+    assert admin.post(path, form).status_code == 404
+    assert ("Mine" in admin.answer.text, "hush" in admin.answer.text) == (True, False)
+    assert "Mine" not in admin.post(path, form, headers={"Origin": "https://other.test"}).text

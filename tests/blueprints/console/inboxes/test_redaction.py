@@ -81,7 +81,7 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
         form = {"csrf": browser.token(), "step": step, "payload": "{}", "audit_reason": "w"}
         assert browser.post(f"/events/{event}/amend", form).status_code == 403
         assert "Ask a tenant admin to amend" in browser.page.text
-        assert not browser.page.all("textarea")
+        assert not browser.page.all("textarea", name="payload")
         assert actions(world)[-1] == ("request.refuse", "refused")
     (done,) = bob.publish(alice)
     (held,) = alice.claim()
