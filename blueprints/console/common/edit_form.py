@@ -120,7 +120,7 @@ class EditForm(Form):
     """A form whose fields are named like the arguments of an engine function.
 
     The stored values are the attributes of `stored`, unless a keyword argument replaces one. In a
-    POST request, the form also reads the submitted values.
+    POST request, or when it is resumed after a sign-in, the form also reads the submitted values.
 
     Attributes:
         error: Why `create` or `save` failed, for `render_form`.
@@ -137,8 +137,11 @@ class EditForm(Form):
 
     def __init__(self, stored: object = None, **values: Any) -> None:
         values = {name: getattr(stored, name, None) for name in self.list_names()} | values
-        super().__init__(request.form if request.method == "POST" else None, data=values)
+        is_posted = request.method == "POST"
+        super().__init__(request.form if is_posted or request.form else None, data=values)
         self.fingerprints = {FINGERPRINT_PREFIX + f.name: _fingerprint(f.object_data) for f in self}
+        if not is_posted:  # A resumed form still has the values that it first showed.
+            self.fingerprints = {n: request.form.get(n, v) for n, v in self.fingerprints.items()}
 
     @classmethod
     def list_names(cls) -> list[str]:

@@ -116,7 +116,8 @@ def build_template_context() -> dict[str, Any]:
     }
     if not current_user.is_authenticated:
         return context
-    name, current_url = str(request.blueprint).removeprefix("console."), _current_url()
+    name = str(g.get("resumed_blueprint", request.blueprint)).removeprefix("console.")
+    current_url = _current_url()
     return {
         **context,
         **(_load_layout(db.session()) if db.session().in_transaction() else {}),

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from urllib.parse import quote
 
-from flask import current_app, render_template, request
+from flask import current_app, flash, g, render_template, request
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import ImmutableMultiDict, MultiDict
@@ -46,7 +46,9 @@ from restante.inbox.publishing.idempotency import reserve_if_unused
 from restante.members.drafts import Draft, delete_draft, read_draft
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
+from restante.models.types import not_null
 from restante.permissions.roles import permission_error
+from restante_server.extensions import htmx
 
 VIEW_ATTRIBUTE = "restante_saved_form"
 """The attribute of a guarded view that holds its `SavedForm`."""
@@ -134,7 +136,26 @@ def resume_on_own_page(session: Session, draft: Draft) -> ResponseReturnValue | 
     if form.resume is None:
         return None
     request.form = ImmutableMultiDict(_read_fields(draft))
+    g.resumed_blueprint = not_null(match_rule(draft.action, "POST")).endpoint.rpartition(".")[0]
     return form.resume(session, **variables)
+
+
+def resume_with(render: Callable[..., ResponseReturnValue]) -> Callable[..., ResponseReturnValue]:
+    """Return a `resume` function that renders a form's page, and says that nothing is saved yet."""
+
+    def resume(session: Session, **variables: str) -> ResponseReturnValue:
+        mark_resumed()
+        return render(session, **variables)
+
+    return resume
+
+
+def mark_resumed() -> None:
+    """Tell the member that the form in `request.form` still has to be submitted."""
+    if key := request.form.get(FORM_KEY_FIELD):
+        g.form_key = key  # The form then acts once, even if this page is opened twice.
+    if not htmx:
+        flash("Your form has not been submitted yet. Check it, then submit it.", "info")
 
 
 def _match_allowed_form(path: str) -> tuple[SavedForm, Mapping[str, str]]:

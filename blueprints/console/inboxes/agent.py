@@ -27,6 +27,7 @@ from blueprints.console.common.lookups import (
     load_names,
     load_slugs,
 )
+from blueprints.console.common.saved_forms import resume_with
 from restante.accounts.agents import change_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
@@ -278,8 +279,17 @@ def _count_unfinished(inbox: InboxOverview) -> int:
     return sum(inbox.counts[s] for s in (Status.PENDING, Status.SCHEDULED, Status.CLAIMED))
 
 
+def _resume_removal(session: Session, agent_id: str) -> Response:
+    return _render_removal(session, agent_id)
+
+
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Permission.AGENTS_WRITE, shows=_show_use, draft_label="Remove agent")
+@permission_required(
+    Permission.AGENTS_WRITE,
+    shows=_show_use,
+    draft_label="Remove agent",
+    resume=resume_with(_resume_removal),
+)
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason, the typed name and the count.
 

@@ -11,6 +11,7 @@ from werkzeug import Response
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.edit_form import EditForm, TextField, WholeNumberField, WordsField
 from blueprints.console.common.forms import parse_count
+from blueprints.console.common.saved_forms import resume_with
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts.agents import (
     MAX_DESCRIPTION_LENGTH,
@@ -82,25 +83,6 @@ class AnswerersForm(EditForm):
     empty_label = "nobody"
 
 
-@blueprint.get("/inboxes/<agent_id>/settings")
-@permission_required(Permission.AGENTS_READ)
-def show(session: Session, agent_id: str) -> Response:
-    """Show the agent's settings. Only admins can edit them."""
-    return render_settings(session, agent_id)
-
-
-@blueprint.post("/inboxes/<agent_id>/settings")
-@permission_required(Permission.AGENTS_WRITE, draft_label="Save settings", max_bytes=MAX_FORM_BYTES)
-def update(session: Session, agent_id: str) -> Response:
-    """Save the edited settings, unless someone else has changed one of them in the meantime."""
-    agent = lock_live_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent_id)
-    form = AgentForm(agent)
-    if form.save(partial(change_agent, session, current_user.admin, agent_id)):
-        flash("Settings saved.")
-        return redirect(url_for(".show", agent_id=agent.public_id), 303)
-    return render_settings(session, agent_id, form=form)
-
-
 def render_settings(
     session: Session,
     agent_id: str,
@@ -122,3 +104,24 @@ def render_settings(
         limits=context(session).limits,
         max_description_length=MAX_DESCRIPTION_LENGTH,
     )
+
+
+@blueprint.get("/inboxes/<agent_id>/settings")
+@permission_required(Permission.AGENTS_READ)
+def show(session: Session, agent_id: str) -> Response:
+    """Show the agent's settings. Only admins can edit them."""
+    return render_settings(session, agent_id)
+
+
+@blueprint.post("/inboxes/<agent_id>/settings")
+@permission_required(
+    Permission.AGENTS_WRITE, resume=resume_with(render_settings), max_bytes=MAX_FORM_BYTES
+)
+def update(session: Session, agent_id: str) -> Response:
+    """Save the edited settings, unless someone else has changed one of them in the meantime."""
+    agent = lock_live_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent_id)
+    form = AgentForm(agent)
+    if form.save(partial(change_agent, session, current_user.admin, agent_id)):
+        flash("Settings saved.")
+        return redirect(url_for(".show", agent_id=agent.public_id), 303)
+    return render_settings(session, agent_id, form=form)

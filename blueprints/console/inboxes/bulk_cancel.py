@@ -7,11 +7,19 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flask import Blueprint, flash, request, url_for
+from flask import Blueprint, flash, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
-from werkzeug.datastructures import MultiDict
+from werkzeug.datastructures import ImmutableMultiDict, MultiDict
 
-from blueprints.console.common import current_user, forms, permission_required, render_form
+from blueprints.console.common import (
+    current_user,
+    forms,
+    permission_required,
+    render_form,
+    saved_forms,
+)
+from blueprints.console.common.drafts import DRAFT_FIELD, QUERY_FIELD
 from blueprints.console.common.event_selection import (
     EventSelection,
     read_bulk_selection,
@@ -30,6 +38,7 @@ from restante.inbox.reading.event_filter import (
     InvalidFilter,
 )
 from restante.models.bulk import BulkAction
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import MAX_JOB_EVENTS, BulkSelection
 from restante_server.extensions import app_state, run_transaction
@@ -51,16 +60,30 @@ _FILTER_CHANGED = (
 @blueprint.get("/events/cancel")
 @permission_required(Permission.EVENTS_CANCEL, own_transactions=True)
 def confirm() -> Response:
-    """Show a dry run for the selected events, or for the filter."""
-    return _render_form(_read_selection(request.args))
+    """Show a dry run for the selected events, for the filter, or for a saved form."""
+    if DRAFT_FIELD not in request.args:
+        return _render_form(_read_selection(request.args))
+    draft = run_transaction(
+        lambda session: saved_forms.load_draft(session, request.args[DRAFT_FIELD])
+    )
+    if draft.action != request.path:
+        raise saved_forms.DraftNotFound
+    request.form = ImmutableMultiDict(
+        [f for f in draft.fields if f[0] not in ("counted", QUERY_FIELD)]
+    )
+    saved_forms.mark_resumed()
+    return _render_form(_read_selection(request.form))
+
+
+def _resume(session: Session) -> Response:
+    """Leave the transaction, because a dry run needs its own."""
+    draft_id = not_null(request.view_args)["draft_id"]
+    return redirect(url_for("console.bulk_cancel.confirm", draft=draft_id), 303)
 
 
 @blueprint.post("/events/cancel")
 @permission_required(
-    Permission.EVENTS_CANCEL,
-    draft_label="Cancel events",
-    own_transactions=True,
-    max_bytes=MAX_FORM_BYTES,
+    Permission.EVENTS_CANCEL, resume=_resume, own_transactions=True, max_bytes=MAX_FORM_BYTES
 )
 def start() -> Response:
     """Start the job, if the dry run was for the filter on the screen. Otherwise, repeat the dry run.

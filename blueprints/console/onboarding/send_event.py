@@ -20,6 +20,7 @@ from blueprints.console.common.edit_form import CheckboxField, EditField, EditFo
 from blueprints.console.common.filters import escape_invisible
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.lookups import load_live_client, load_slugs
+from blueprints.console.common.saved_forms import resume_with
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
 from restante.accounts.clients import list_clients, read_client
@@ -116,9 +117,13 @@ def new(session: Session) -> Response:
     return _render_form(session, EventForm(type=DEFAULT_TYPE, payload=DEFAULT_PAYLOAD, **values))
 
 
+def _resume(session: Session) -> Response:
+    return _render_form(session, EventForm())
+
+
 @blueprint.post("/events/new")
 @permission_required(
-    Permission.EVENTS_SEND, draft_label="Send event", max_bytes=BodyLimit.PAYLOAD_FORM
+    Permission.EVENTS_SEND, resume=resume_with(_resume), max_bytes=BodyLimit.PAYLOAD_FORM
 )
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""

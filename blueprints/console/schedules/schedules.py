@@ -19,6 +19,7 @@ from blueprints.console.common import current_user, permission_required, render_
 from blueprints.console.common.edit_form import EditForm, TextField
 from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.saved_forms import resume_with
 from blueprints.console.onboarding.send_event import MAX_SUGGESTIONS, find_recipient
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
@@ -98,9 +99,13 @@ def new(session: Session) -> Response:
     return _render_new(session, ScheduleForm(cron="0 9 * * MON-FRI", timezone="UTC"))
 
 
+def _resume_new(session: Session) -> Response:
+    return _render_new(session, ScheduleForm())
+
+
 @blueprint.post("/schedules/new")
 @permission_required(
-    Permission.SCHEDULES_MANAGE, draft_label="Create schedule", max_bytes=BodyLimit.PAYLOAD_FORM
+    Permission.SCHEDULES_MANAGE, resume=resume_with(_resume_new), max_bytes=BodyLimit.PAYLOAD_FORM
 )
 def create(session: Session) -> Response:
     """Create the schedule once, and open its page."""
@@ -126,8 +131,12 @@ def show_payload(session: Session, schedule_id: str) -> Response:
     return _render_schedule(session, schedule_id, payload=payload)
 
 
+def _resume_time(session: Session, schedule_id: str) -> Response:
+    return _render_schedule(session, schedule_id)
+
+
 @blueprint.post("/schedules/<schedule_id>/time")
-@permission_required(Permission.SCHEDULES_MANAGE, draft_label="Save time")
+@permission_required(Permission.SCHEDULES_MANAGE, resume=resume_with(_resume_time))
 def change_time(session: Session, schedule_id: str) -> Response:
     """Save the edited expression and time zone."""
     admin, audit, raw_id = current_user.admin, current_user.origin, _decode(schedule_id)

@@ -11,6 +11,7 @@ from werkzeug import Response
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditField, EditForm, WholeNumberField
 from blueprints.console.common.forms import FormError, field_errors, paging
+from blueprints.console.common.saved_forms import resume_with
 from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
@@ -127,12 +128,16 @@ def create(session: Session) -> Response:
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, slug: str) -> Response:
     """Show a project's settings."""
+    return _show_form(session, slug)
+
+
+def _show_form(session: Session, slug: str) -> Response:
     project = projects.read_project(session, current_user.admin, slug)
     return _render_project(session, project, ProjectForm(project))
 
 
 @blueprint.post("/projects/<slug>")
-@permission_required(Permission.AGENTS_WRITE, draft_label="Save settings")
+@permission_required(Permission.AGENTS_WRITE, resume=resume_with(_show_form))
 def update(session: Session, slug: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     project = projects.read_project(session, current_user.admin, slug, locked=True)

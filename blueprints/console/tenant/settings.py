@@ -10,6 +10,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, edit_form, permission_required, render_form
+from blueprints.console.common.saved_forms import resume_with
 from restante.accounts.projects import list_projects
 from restante.accounts.tenants import change_settings, read_settings
 from restante.models.accounts import AgentProtocol, Tenant
@@ -47,13 +48,17 @@ class SettingsForm(edit_form.EditForm):
 @permission_required(Permission.SETTINGS_WRITE)
 def index(session: Session) -> Response:
     """Show the settings form."""
+    return _show_form(session)
+
+
+def _show_form(session: Session) -> Response:
     settings = read_settings(session, current_user.admin)
     return _render_settings(session, settings, SettingsForm(settings))
 
 
 @blueprint.post("/settings")
 @permission_required(
-    Permission.SETTINGS_WRITE, draft_label="Save settings", max_bytes=MAX_FORM_BYTES
+    Permission.SETTINGS_WRITE, resume=resume_with(_show_form), max_bytes=MAX_FORM_BYTES
 )
 def update(session: Session) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""

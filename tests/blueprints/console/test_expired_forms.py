@@ -153,7 +153,14 @@ def test_every_form_with_text_is_restored_unless_it_has_a_secret(
         if fields.keys() & SECRET_FIELDS:
             assert list_drafts(world) == before, action
         elif not action.startswith("/quarantine/"):  # test_selection.py covers these forms.
-            assert browser.heading == "Review and submit", (action, fields)
+            browser.follow()
+            if browser.heading != "Review and submit":
+                assert "Your form has not been submitted yet" in browser.page.text, action
+                shown = browser.page.form(action)
+                typed = {name for name, text in fields.items() if text == "typed"}
+                texts = typed & drafts.INPUT_FIELDS | {"form_key"}
+                assert all(shown[name] == fields[name] for name in texts), (action, shown)
+                continue
             restored = browser.page.one("main").one("form")
             assert restored.attributes["action"] == action
             submitted = browser.page.form(action)
@@ -161,6 +168,41 @@ def test_every_form_with_text_is_restored_unless_it_has_a_secret(
                 submitted |= read_saved_fields(world, confirmation)
             assert submitted == fields | {"csrf": restored_token(restored)}
             assert drafts.DEFAULT_LABEL not in restored.buttons(), action
+
+
+def test_cleared_settings_return_on_their_own_page(
+    browser: Browser, world: World, member: Member
+) -> None:
+    browser.get("/settings")
+    browser.submit("/settings", redacted_paths="/pin", protocol_mcp="yes", protocol_a2a="yes")
+    world.pass_time(IDLE_SECONDS)
+    browser.send("/settings", redacted_paths="", protocol_a2a="yes")
+    sign_in_again(browser, member)
+    assert "Your form has not been submitted yet" in browser.page.text
+    assert browser.page.one("textarea", name="redacted_paths").text == ""
+    assert "checked" not in browser.page.one("input", name="protocol_mcp").attributes
+    other = signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
+    other.get("/settings")
+    assert other.page.form("/settings")["redacted_paths"] == "/pin"
+    other.send("/settings", max_pending="77", protocol_mcp="yes", protocol_a2a="yes")
+    browser.submit("/settings", protocol_a2a="yes")
+    saved = browser.page.form("/settings")
+    assert (saved["redacted_paths"], saved["max_pending"]) == ("", "77")
+    assert "checked" not in browser.page.one("input", name="protocol_mcp").attributes
+
+
+def test_bulk_cancel_returns_with_a_new_dry_run(
+    browser: Browser, world: World, member: Member, alice: Caller, bob: Caller
+) -> None:
+    bob.publish(alice)
+    browser.get("/events/cancel?recipient=alice")
+    world.pass_time(IDLE_SECONDS)
+    browser.send("/events/cancel", audit_reason=TEXT)
+    sign_in_again(browser, member)
+    browser.follow()
+    assert "Cancel 1 event" in browser.page.buttons()
+    assert browser.page.form("/events/cancel")["audit_reason"] == TEXT
+    assert "/jobs/" in browser.send("/events/cancel").location
 
 
 def read_saved_fields(world: World, confirmation: str) -> dict[str, str]:
