@@ -366,6 +366,7 @@ def test_changed_schedule_and_source_are_not_deleted(
     other.get(f"/sources/{source}/edit")
     other.send(f"/sources/{source}/edit", name="production")
     assert browser.send(f"/sources/{source}/delete").status_code == 409
+    assert browser.page.one("main").all("button")[-1].attributes["class"] == "danger solid"
 
 
 def test_stale_demotion_does_not_raise_a_role(world: World, browser: Browser) -> None:
