@@ -173,3 +173,10 @@ def test_change_between_reviewer_and_operator_keeps_the_approvals_inbox(
     for role, count in ((Role.OPERATOR, 1), (Role.TENANT_ADMIN, 1), (Role.REVIEWER, 0)):
         run(partial(change_role, account=member, role=role))
         assert len(run(lambda s: list_inboxes(s, member))) == count
+
+
+def test_reviewer_is_not_told_to_restart_the_server(world: World) -> None:
+    browser = signed_in(world, role=Role.REVIEWER)
+    browser.get("/account")
+    assert "Passkeys are not available on this server" in browser.page.text
+    assert "restart" not in browser.page.text
