@@ -56,6 +56,15 @@ def list_values(value: bytes, omit: Collection[str] = ()) -> list[LabeledValue] 
     return values
 
 
+def summarize_edit(text: str) -> str:
+    """Return an edited JSON object as one line of labeled values, and any other text as it is."""
+    try:
+        values = list_values(text.encode()) if isinstance(json.loads(text), dict) else None
+    except (ValueError, RecursionError):
+        return text
+    return " · ".join(f"{v.label}: {v.text}" for v in values or () if v.label) or text
+
+
 def lay_out_call(call: ToolCall) -> tuple[list[tuple[str, str]], list[str]]:
     """Return a call's code as (kind, text) blocks, and the arguments that then need no field."""
     shown = [call.sentence.field] if call.sentence.field else []

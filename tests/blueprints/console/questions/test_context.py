@@ -95,3 +95,13 @@ def test_open_question_says_that_newer_events_wait(
         assert f"{text} the same ordering key" in person.page.text
     reply(person, question_id)
     assert "newer event" not in person.get(f"/questions/{question_id}").text
+
+
+def test_earlier_edit_is_shown_as_labeled_values(
+    alice: Caller, bob: Caller, approvals: Caller, person: Browser
+) -> None:
+    payload = {"text": "Refund?", "proposal": {"amount": 5, "payee": "al"}}
+    first = asks.ask(bob, asks.start(alice, bob), approvals, payload=payload)
+    reply(person, first, decision="edit", proposal='{"amount": 7.50, "payee": "Bo Li"}')
+    (earlier,) = read_earlier(person, asks.ask(bob, bob.claim()[0], approvals))
+    assert earlier.startswith("Refund? amount: 7.50 · payee: Bo Li Edited")
