@@ -140,6 +140,31 @@ def test_node_example_publishes_only_the_committed_order(
         follow(checkout, page)
 
 
+@pytest.mark.long_simulation(reason="starts a demo and a web application")
+def test_fastapi_example_publishes_only_the_committed_order(tmp_path: Path) -> None:
+    start = "uvicorn --app-dir examples fastapi_outbox:app --uds instance/shop.sock"
+    relay = "restante-agent outbox relay --database-url sqlite:///instance/fastapi.db --until-empty"
+    example = (ROOT / "examples/fastapi_outbox.py").read_text()
+    assert start in example
+    assert relay in example
+    place_orders = """
+        shop() { curl -s --unix-socket instance/shop.sock "$@"; }
+        until shop -o /dev/null http://shop/docs; do sleep 0.2; done
+        shop -X POST http://shop/orders/teapot -w '\\n'
+        shop -X POST http://shop/orders/piano -w '\\n'
+    """
+    steps = [
+        PAGE[0],
+        Block("", "sh", f"source .venv/bin/activate\n{start}", {"background": ""}),
+        Block("", "sh", place_orders),
+        Block("", "text", '{"order_id":"…"}\n{"detail":"The piano is out of stock."}'),
+        Block("", "sh", relay),
+        Block("", "text", "… Stopped. Rows sent: 1. New poison rows: 0."),
+    ]
+    with serve_demo(tmp_path) as checkout:
+        follow(checkout, steps)
+
+
 def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:
     (migration,) = find_snippets("python")
     url, folder = f"sqlite:///{tmp_path / 'shop.db'}", tmp_path / "shop" / "migrations"
