@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -106,6 +105,7 @@ _TAB_OF_PAGE = {page.name: title for title, pages in TABS.items() for page in pa
 def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **context: Any) -> Response:
     """Render `agent_<tab>.html` with the agent's header and tabs."""
     is_removed = inbox.agent.status is ClientStatus.REMOVED
+    grants_access = tab in ("connect", "credentials") or inbox.agent.status is ClientStatus.DISABLED
     return render_form(
         f"console/inboxes/agent_{tab.replace('-', '_')}.html",
         section="inboxes",
@@ -116,7 +116,7 @@ def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **contex
         count_cap=INBOX_COUNT_CAP,
         may_erase=current_user.can(Permission.DATA_ERASE) and is_removed,
         may_change=current_user.can(Permission.AGENTS_WRITE) and not is_removed,
-        describe_access=partial(describe_access, session, inbox.agent),
+        access=describe_access(session, inbox.agent) if grants_access else {},
         **context,
     )
 

@@ -30,7 +30,7 @@ def test_snippets_use_a_project_in_which_the_agent_can_claim(world: World, admin
     text = admin.get(f"/inboxes/{agent.id}/connect?project=main").text
     assert "RESTANTE_PROJECT=other" in text
     assert "--scope agent:" not in text
-    assert "agent:main" not in text
+    assert "agent:main" not in admin.page.text
 
 
 def test_operator_sees_who_can_create_a_secret(world: World, alice: Caller) -> None:
