@@ -103,8 +103,7 @@ def test_last_admin_cannot_be_disabled_or_demoted(
     make_member(world, role=Role.TENANT_ADMIN, email="invited@example.com")
     path = f"/members/{manager.public_id}"
     for act, form in (("disable", {}), ("role", {"role": "operator"})):
-        admin.get(path)
-        response = admin.post(f"{path}/{act}", {"csrf": admin.token(), **form})
+        response = admin.post(f"{path}/{act}", admin.open_form(path) | form)
         assert response.status_code == 409
         assert "needs at least one active admin" in admin.page.text
         entry = audit_entries(world)[-1]

@@ -81,8 +81,7 @@ def test_member_page_offers_to_revoke_logins_after_access_ends(
     login, kept = log_in(world, leaver, alice), log_in(world, other, alice)
     unused = approved_device(world, leaver, alice)
     page, key = f"/members/{leaver.public_id}", encode_id(Prefix.KEY, login.family_id)
-    admin.get(page)
-    assert admin.post(f"{page}/{action}", {"csrf": admin.token(), **form}).status_code == 303
+    assert admin.post(f"{page}/{action}", admin.open_form(page) | form).status_code == 303
     assert poll_device(world, unused, alice.id) is DevicePollError.DENIED
     shown = admin.get(page).text
     assert key in shown

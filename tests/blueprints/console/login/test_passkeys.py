@@ -393,7 +393,7 @@ def test_links_end_with_their_creators_access(world: World, browser: Browser, ac
     links = (invitation, create_recovery_link(creator_browser, member))
     assert [visitor.get(link).status_code for link in links] == [200, 200]
     token = visitor.page.one("input", name="csrf").attributes["value"]
-    form = {"csrf": browser.token(), "role": "operator"}
+    form = browser.open_form(f"/members/{creator.public_id}") | {"role": "operator"}
     assert browser.post(f"/members/{creator.public_id}/{action}", form).status_code == 303
     assert [visitor.post(link, {"csrf": token}).status_code for link in links] == [410, 410]
     assert stored(world, member)

@@ -254,9 +254,9 @@ def test_form_with_an_undeclared_field_is_not_saved(browser: Browser) -> None:
 
 def test_saved_path_cannot_lead_to_another_action(browser: Browser, thief: Browser) -> None:
     """Browsers read a backslash as a slash, and do not send what follows `#`."""
-    thief_form = {"csrf": thief.token(), "description": "harmless"}
+    thief_form = {"csrf": thief.token(), "audit_reason": "harmless"}
     browser.world.pass_time(3_600)
-    path = "/projects/..%5Cmembers%5Cinvite%23"
+    path = "/callbacks/..%5Cmembers%5Cinvite%23/suspend"
     link = thief.post(path, thief_form).location.partition("next=")[2]
     member = browser.world.state.database.run(lambda s: s.scalars(select(Member)).one())
     victim = signed_in(browser.world, member)

@@ -148,9 +148,9 @@ def test_edit_keeps_other_changes_and_reports_conflicts(
     admin.get(path)
     stale = {**admin.page.form(path), "project": "main", "form_key": ""}  # As in several tabs.
     assert admin.post(path, {**stale, "recipients": "bob"}).status_code == 303
-    assert admin.post(path, {**stale, "types": ""}).status_code == 303
+    assert admin.post(path, {**stale, "name": "renamed"}).status_code == 303
     admin.follow()
-    assert "Recipients bob Event types All" in admin.page.text
+    assert (admin.heading.split()[0], "Recipients bob" in admin.page.text) == ("renamed", True)
     assert admin.post(path, {**stale, "recipients": "alice\nbob"}).status_code == 409
     assert "It is now: bob" in admin.page.one("p", id="error-recipients").text
     assert admin.send(path, project="main").status_code == 303
