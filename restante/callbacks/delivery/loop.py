@@ -29,6 +29,8 @@ SHUTDOWN_SECONDS = 2.0
 DATABASE_RETRY_SECONDS = 0.5
 GATHER_SECONDS = 0.02
 """How long after their start the requests of a backlog wait for each other, to share a commit."""
+FAST_SECONDS = 0.1
+"""They wait only after a request that took less, so that slow handlers are not kept idle."""
 
 StartThread = Callable[[Callable[[], None]], None]
 
@@ -86,7 +88,7 @@ class DeliveryLoop:
                 return
             self._is_full = step.is_full
             self._woken.wait(max(0, min(step.wait_seconds, self._stops_at - self._sender.clock())))
-            if step.is_full and any(request.is_finished for request in step.requests):
+            if step.is_full and self._has_fast_result():
                 self._wait_for_others(step.requests, until=started_at + GATHER_SECONDS)
 
     def wake(self) -> None:
@@ -98,6 +100,10 @@ class DeliveryLoop:
         """Start no more requests, and make `run` return within `SHUTDOWN_SECONDS`."""
         self._stops_at = min(self._stops_at, self._sender.clock() + SHUTDOWN_SECONDS)
         self._woken.set()
+
+    def _has_fast_result(self) -> bool:
+        since = self._sender.clock() - FAST_SECONDS
+        return any(request.is_finished and request.sent_at > since for request in self.requests)
 
     def _wait_for_others(self, started: Sequence[Request], *, until: float) -> None:
         """Let the requests that started together share an exchange, if their endpoint is fast."""
