@@ -47,6 +47,7 @@ LARGER = {
     ("POST", "/api/v1/admin/quarantine/redrive"): BATCH,
     ("POST", "/api/v1/admin/quarantine/discard"): BATCH,
     ("POST", "/events/<event_id>/amend"): PAYLOAD_FORM,
+    ("POST", "/events/cancel"): 400_000,
     ("POST", "/events/new"): PAYLOAD_FORM,
     ("POST", "/schedules/new"): PAYLOAD_FORM,
     ("POST", "/inboxes/<agent_id>/release"): PAYLOAD_FORM,
