@@ -7,6 +7,7 @@ import sys
 from datetime import date
 
 import agents
+import anyio.lowlevel
 import pytest
 from agents import Agent, function_tool
 from agents.mcp import MCPServerStdio
@@ -191,7 +192,8 @@ async def test_result_that_ends_the_run_keeps_its_type():
 async def test_nobody_is_asked_about_input_that_a_guardrail_blocks(is_in_config):
     @agents.input_guardrail
     async def block(*_):
-        await asyncio.sleep(0.05)
+        for _ in range(100):  # A model call that ran beside this check would now finish.
+            await anyio.lowlevel.checkpoint()
         return agents.GuardrailFunctionOutput(None, tripwire_triggered=True)
 
     guarded = {"input_guardrails": [block]}
@@ -200,4 +202,4 @@ async def test_nobody_is_asked_about_input_that_a_guardrail_blocks(is_in_config)
     job = Job(lambda _: run_openai_agent(agent, **guarded if is_in_config else {}))
     with pytest.raises(agents.InputGuardrailTripwireTriggered):
         await job.run()
-    assert not get_questions(job.delivery)
+    assert (get_questions(job.delivery), agent.model.script.prompts) == ({}, [])

@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from restante_agent import Outage, Reject, current_delivery
+from restante_agent.contrib.runs import AgentRun
 from restante_agent.testing import get_questions, get_saved_steps, make_delivery, run_handler
 from restante_agent.types import RunReport
 from tests.sdk.python.contrib.frameworks import Script, build_openai_agents, build_pydantic_ai
@@ -104,13 +105,20 @@ async def test_outcome_of_a_tool_is_neither_saved_nor_shown_to_the_model(build):
     assert (list(job.steps), script.prompts) == (["bot:model:1"], ["Go"])
 
 
-async def test_running_tool_is_saved_if_its_sibling_ends_the_run(build, sent):
-    started = asyncio.Event()
+async def test_running_tool_is_saved_if_its_sibling_ends_the_run(build, sent, monkeypatch):
+    started, abandoned, end_tools = asyncio.Event(), asyncio.Event(), AgentRun.end_tools
+
+    async def note_end(run, *, cancel):
+        if started.is_set():
+            abandoned.set()
+        await end_tools(run, cancel=cancel)
+
+    monkeypatch.setattr(AgentRun, "end_tools", note_end)
 
     async def send(text: str) -> str:
         sent.append(text)
         started.set()
-        await asyncio.sleep(0.5)
+        await abandoned.wait()
         return "sent"
 
     async def down() -> str:
