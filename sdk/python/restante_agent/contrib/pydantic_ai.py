@@ -33,8 +33,21 @@ from restante_agent.worker.delivery import find_current_delivery
 __all__ = ["RestanteDurability"]
 
 _RESPONSE = TypeAdapter(ModelResponse)
+_TOOL_RESULT: TypeAdapter[Any] = TypeAdapter(durable_exec.CallToolResult)
 _current_run: ContextVar[AgentRun] = ContextVar("restante_agent_run")
 _tool_place: ContextVar[str] = ContextVar("restante_tool_place", default="")
+
+
+class _Codec(durable_exec.DurabilityCodec):
+    """Saves a tool's result with its fields' aliases, which the model reads outside a handler too."""
+
+    def dump(self, tp: Any, value: Any) -> Any:
+        if tp is durable_exec.CallToolResult:
+            return _TOOL_RESULT.dump_python(value, mode="json", by_alias=True)
+        return durable_exec.JSON_CODEC.dump(tp, value)
+
+    def load(self, tp: Any, payload: Any) -> Any:
+        return durable_exec.JSON_CODEC.load(tp, payload)
 
 
 class RestanteDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
@@ -52,7 +65,7 @@ class RestanteDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         engine_name="Restante",
         durable_unit_noun="step",
         durable_container_noun="handler",
-        codec=durable_exec.JSON_CODEC,
+        codec=_Codec(),
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
     )
 

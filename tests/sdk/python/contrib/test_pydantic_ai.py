@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 from pydantic_ai import (
     AbstractToolset,
     Agent,
@@ -15,6 +15,7 @@ from pydantic_ai import (
     RequestUsage,
     RunContext,
     TextPart,
+    ToolReturn,
     UserError,
 )
 from pydantic_ai.models.function import FunctionModel
@@ -49,6 +50,20 @@ def test_blocking_handler_gets_typed_output_from_an_agent_without_a_name():
     assert list(steps) == ["agent:model:1"]
     assert run_handler(lambda _: agent.run_sync("Go").output, make_delivery(steps=steps)) == first
     assert isinstance(first, Reply)
+
+
+@pytest.mark.parametrize("wrap", [lambda mail: mail, lambda mail: [mail], ToolReturn])
+def test_model_reads_the_aliases_of_a_result_as_it_does_outside_a_handler(wrap):
+    class Mail(BaseModel):
+        sender: str = Field(serialization_alias="from")
+
+    def read_mail():
+        return wrap(Mail(sender="billing"))
+
+    agent = Agent(TestModel(), tools=[read_mail], capabilities=[RestanteDurability()])
+    output = run_handler(lambda _: agent.run_sync("Go").output, make_delivery())
+    assert '{"from":"billing"}' in output
+    assert output == agent.run_sync("Go").output
 
 
 @pytest.mark.anyio
