@@ -32,6 +32,11 @@ def read_column(browser: Browser, chart: str, column: int) -> list[str]:
     return [row.all("td")[column].text for row in rows]
 
 
+def read_values(browser: Browser, chart: str, column: int) -> list[int]:
+    """Leave out the steps without a sample, because a step can end at any moment of a test."""
+    return [int(text) for text in read_column(browser, chart, column) if text != "\N{EN DASH}"]
+
+
 def test_legend_has_no_sample_that_could_contradict_the_tiles(
     world: World, alice: Caller, bob: Caller
 ) -> None:
@@ -57,11 +62,11 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
     for path in ("/overview", f"/inboxes/{bob.id}/metrics"):
         for name in RANGES:
             browser.get(f"{path}?range={name}&project=main")
-            assert [read_column(browser, "depth", n)[0] for n in range(2)] == ["3", "1"]
+            assert [read_values(browser, "depth", n) for n in range(2)] == [[3], [1]]
             assert read_legend(browser, "depth") == ["Pending", "Quarantined"]
             assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
             assert read_legend(browser, "failures") == ["Failed attempts 1", "Quarantined 1"]
-            assert sum(map(int, read_column(browser, "throughput", 0))) == 6
+            assert sum(read_values(browser, "throughput", 0)) == 6
     for path in (f"/inboxes/{alice.id}/metrics", "/overview?project=other"):
         browser.get(path)
         assert read_legend(browser, "throughput") == [], "A chart without data is not drawn."
@@ -78,8 +83,8 @@ def test_chart_has_no_point_before_the_first_agent(
     for path in ("/overview", f"/inboxes/{bob.id}"):
         for name in RANGES:
             browser.get(f"{path}?range={name}")
-            pending = read_column(browser, "depth", 0)
-            assert pending in (["1"], ["1", "\N{EN DASH}"])  # A step may have just ended.
+            assert read_values(browser, "depth", 0) == [1]
+            assert len(read_column(browser, "depth", 0)) <= 2  # A step may have just ended.
 
 
 @pytest.mark.parametrize("query", ["range=2h", "project=unknown", "project=%00", "range=%ED%A0%80"])

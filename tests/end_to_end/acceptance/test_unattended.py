@@ -158,7 +158,7 @@ def test_failing_event_is_quarantined_alone_and_notifies_once(
     system.deliver([failing, *others])
     system.laptop.listen(harness)
     failures = 0
-    while failures < 5:
+    while failures < 5 or len(system.model.reviews) < len(others):  # Either can finish first.
         if system.model.peek_call().push == failing:
             system.model.reply_next(TOO_LONG)
             failures += 1
