@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy
+from functools import cache
 from typing import Any
 
 from pydantic import TypeAdapter
@@ -32,8 +33,8 @@ from restante_agent.worker.delivery import find_current_delivery
 
 __all__ = ["RestanteDurability"]
 
-_RESPONSE = TypeAdapter(ModelResponse)
-_TOOL_RESULT: TypeAdapter[Any] = TypeAdapter(durable_exec.CallToolResult)
+_get_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
+"""Builds an adapter at its first use, because it knows only the event classes that exist by then."""
 _current_run: ContextVar[AgentRun] = ContextVar("restante_agent_run")
 _tool_place: ContextVar[str] = ContextVar("restante_tool_place", default="")
 
@@ -43,7 +44,7 @@ class _Codec(durable_exec.DurabilityCodec):
 
     def dump(self, tp: Any, value: Any) -> Any:
         if tp is durable_exec.CallToolResult:
-            return _TOOL_RESULT.dump_python(value, mode="json", by_alias=True)
+            return _get_adapter(tp).dump_python(value, mode="json", by_alias=True)
         return durable_exec.JSON_CODEC.dump(tp, value)
 
     def load(self, tp: Any, payload: Any) -> Any:
@@ -180,7 +181,8 @@ def _locate(ctx: RunContext[Any], call: ToolCallPart) -> str:
 
 
 def _report(run: AgentRun, saved: Any) -> None:
-    response = _RESPONSE.validate_python(saved.get("response", saved))  # A stream can wrap it.
+    saved = saved.get("response", saved)  # A stream can wrap it.
+    response = durable_exec.JSON_CODEC.load(ModelResponse, saved)
     cost = response.usage.cost
     if cost is None:
         with suppress(Exception):  # The model has no known price.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from decimal import Decimal
 
 import pytest
@@ -10,6 +11,7 @@ from pydantic_ai import (
     AbstractToolset,
     Agent,
     ApprovalRequired,
+    CustomEvent,
     FunctionToolset,
     ModelResponse,
     RequestUsage,
@@ -18,6 +20,7 @@ from pydantic_ai import (
     ToolReturn,
     UserError,
 )
+from pydantic_ai.capabilities import AbstractCapability
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import DynamicToolset
@@ -30,6 +33,11 @@ from tests.sdk.python.contrib.replays import Job
 
 class Reply(BaseModel):
     text: str
+
+
+@dataclass(kw_only=True)
+class Progress(CustomEvent, name="progress"):
+    percent: int
 
 
 class OwnToolset(AbstractToolset):
@@ -64,6 +72,25 @@ def test_model_reads_the_aliases_of_a_result_as_it_does_outside_a_handler(wrap):
     output = run_handler(lambda _: agent.run_sync("Go").output, make_delivery())
     assert '{"from":"billing"}' in output
     assert output == agent.run_sync("Go").output
+
+
+@pytest.mark.anyio
+async def test_replay_keeps_an_event_whose_class_is_defined_after_the_adapter_is_imported():
+    seen = []
+
+    class Recorder(AbstractCapability):
+        async def on_event(self, ctx, *, event):
+            if isinstance(event, CustomEvent):
+                seen.append(event)
+
+    async def work(ctx: RunContext):
+        await ctx.emit(Progress(percent=50))
+
+    agent = Agent(TestModel(), tools=[work], capabilities=[Recorder(), RestanteDurability()])
+    job = Job(lambda _: agent.run("Go"))
+    for _ in range(2):
+        await job.run()
+    assert [event.percent for event in seen] == [50, 50]
 
 
 @pytest.mark.anyio
