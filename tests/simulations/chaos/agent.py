@@ -208,6 +208,8 @@ class Consumer:
         question = draw_publication(name, [self._draw.choice(self._agents)], 0, self._draw)
         question.pop("supersedes_key", None)
         question.pop("ordering_key", None)
+        # If it equaled the event's earlier question without a name, it would take that answer.
+        question["payload"] = {"text": name}
         if label := self._draw.choice((None, "x", "x", "y")):
             question["name"] = label
         # After a lapse on its last attempt, the asker waits a day for the holder to resume.
