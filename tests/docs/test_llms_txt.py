@@ -138,7 +138,7 @@ def test_secret_and_token_stay_out_of_arguments_and_shared_files(
     arguments = (reader.folder / "calls").read_text()
     assert "Signature-Input" in arguments
     assert agent.secret not in arguments
-    assert "eyJ" not in arguments
+    assert not re.search(r"eyJ[\w-]+\.eyJ", arguments)  # A random signature can contain `eyJ`.
     assert (reader.folder / "restante.env").stat().st_mode & 0o077 == 0
 
 

@@ -459,7 +459,8 @@ def test_payload_that_was_edited_after_the_preview_is_previewed_again(
     browser.post(path, {"csrf": browser.token(), "step": "check", "payload": '{"n": 2}'})
     assert browser.send(path, step="go", payload='{"n": 999}').status_code == 409
     assert alice.claim() == []
-    assert browser.page.text.count("999") == 2  # It is in the box and in the diff.
+    assert browser.page.form(path)["payload"] == '{"n": 999}'
+    assert '"n": 999' in browser.page.one("li", **{"class": "added"}).text
     assert browser.send(path, step="go").status_code == 303
     assert alice.claim()[0]["payload"] == {"n": 999}
 

@@ -21,6 +21,6 @@ def test_private_keys_are_encrypted_in_the_database(world: World) -> None:
     with world.state.database.engine.connect() as connection:
         row = connection.execute(ServerKey.__table__.select()).one()
     assert row.kid == public["kid"]
-    assert b'"d"' not in row.private_encrypted
-    assert b"OKP" not in row.private_encrypted
+    assert b'"d":' not in row.private_encrypted
+    assert b'"OKP"' not in row.private_encrypted
     assert '"d"' not in row.public_jwk
