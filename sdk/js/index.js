@@ -16,9 +16,9 @@ export {
   Unreachable,
   VersionConflict,
 } from "./lib/errors.js";
-export { currentDelivery } from "./lib/handler_run.js";
+export { currentDelivery } from "./lib/job/handler_run.js";
+export { Ack, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/job/outcomes.js";
 export { parseJson, stringifyJson } from "./lib/json.js";
 export { version } from "./lib/platform.js";
-export { Ack, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
 export { catchUp, MemoryView, pages } from "./lib/sync.js";
 export { renderUntrusted } from "./lib/untrusted.js";

@@ -2,9 +2,9 @@
 import { isObject, jsonSize, MAX_DEPTH, toJsonValue } from "./lib/encoding.js";
 import { ConfigurationError, PayloadTooLarge } from "./lib/errors.js";
 import { checkFunction, escapeLog, HANDLER_OPTIONS } from "./lib/handler_options.js";
-import { HandlerRun } from "./lib/handler_run.js";
+import { Delivery } from "./lib/job/delivery.js";
+import { HandlerRun } from "./lib/job/handler_run.js";
 import { copyJson, stringifyJson } from "./lib/json.js";
-import { Delivery } from "./lib/leases.js";
 import { checkNames, omitUndefined, toSnakeCase } from "./lib/options.js";
 import { readPastEvent } from "./lib/past_events.js";
 import { toMessage } from "./lib/publication.js";

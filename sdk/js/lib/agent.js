@@ -4,20 +4,22 @@
  * Worker.run() claims events through the Fetcher and calls Worker.#handle() for each of them. While a handler runs,
  * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
  * prefetch.js decides how many events to claim, and outage.js pauses the claims after a handler reports an outage.
- * handler_run.js calls the handler, and implements its steps and questions.
+ * job/handler_run.js calls the handler, and implements its steps and questions.
  */
 
 import { DowntimeLog } from "./downtime.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { checkFunction, checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
-import { HandlerRun } from "./handler_run.js";
-import { Delivery, LeaseRenewer } from "./leases.js";
+import { Delivery } from "./job/delivery.js";
+import { HandlerRun } from "./job/handler_run.js";
+import { Ack, leaseOutcome, outcomeOfStop } from "./job/outcomes.js";
+import { LeaseRenewer } from "./leases.js";
 import { checkNames, checkRange, omitUndefined } from "./options.js";
 import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
-import { Ack, leaseOutcome, outcomeOfStop, Settler } from "./settle.js";
+import { Settler } from "./settle.js";
 import { WorkerStepStore } from "./step_store.js";
 import { NotificationListener, SharedStream } from "./stream.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";

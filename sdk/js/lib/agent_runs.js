@@ -4,15 +4,16 @@
  * A call is named by its place, such as support:model:3 or support:tool:3.1:send_mail. The name starts with the
  * enclosing step, if there is one, because a replay skips the runs inside a saved step.
  */
-import { describeError, rebuildError } from "./caught_errors.js";
+
 import { hex, isObject, sha256, utf8 } from "./encoding.js";
 import { AskFailed } from "./errors.js";
 import { quote } from "./escape.js";
-import { MAX_NAME_LENGTH } from "./handler_run.js";
+import { describeError, rebuildError } from "./job/error_copies.js";
+import { MAX_NAME_LENGTH } from "./job/handler_run.js";
+import { isFailure, operationOf, Reject } from "./job/outcomes.js";
 import { stringifyJson } from "./json.js";
-import { isFailure, operationOf, Reject } from "./settle.js";
 
-/** @import { Delivery } from "./leases.js" */
+/** @import { Delivery } from "./job/delivery.js" */
 
 /** For each step or delivery, the runs of each agent, which follow each other. */
 const allSeries = new WeakMap();

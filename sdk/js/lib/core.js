@@ -24,7 +24,7 @@ import { SharedState } from "./state.js";
 import { DEFAULT_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
 /**
- * @import { Delivery } from "./leases.js"
+ * @import { Delivery } from "./job/delivery.js"
  * @import { ClientOptions, Clock, HttpResponse, RequestOptions, SdkError } from "./types.js"
  */
 

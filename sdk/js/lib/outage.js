@@ -8,10 +8,10 @@
  * An event that reports an outage again after a probe has succeeded is postponed alone.
  */
 import { formatNow } from "./downtime.js";
-import { Ack, MAX_OUTAGE_SECONDS, Outage } from "./settle.js";
+import { Ack, MAX_OUTAGE_SECONDS, Outage } from "./job/outcomes.js";
 
 /**
- * @import { Delivery } from "./leases.js"
+ * @import { Delivery } from "./job/delivery.js"
  * @import { Clock, Log, Settlement } from "./types.js"
  */
 

@@ -1,8 +1,8 @@
 import { ConfigurationError } from "./errors.js";
 
 /**
- * @import { Call } from "./calls.js"
- * @import { Delivery } from "./leases.js"
+ * @import { Call } from "./job/calls.js"
+ * @import { Delivery } from "./job/delivery.js"
  */
 
 /** Edge runtimes offer this class as a global or as a built-in module. Browsers do not have it. */

@@ -2,7 +2,7 @@
  * Prefetching: how many events a worker asks for beyond those that it can start at once. The server decides which
  * events may wait for a handler. Times are in seconds.
  */
-import { Release } from "./settle.js";
+import { Release } from "./job/outcomes.js";
 
 /** @import { ClaimedEvent, WorkerOptions } from "./types.js" */
 

@@ -2,12 +2,13 @@
 import { Client } from "./client.js";
 import * as errors from "./errors.js";
 import { checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
-import { HandlerRun } from "./handler_run.js";
+import { Delivery } from "./job/delivery.js";
+import { HandlerRun } from "./job/handler_run.js";
+import * as outcomes from "./job/outcomes.js";
 import { stringifyJson } from "./json.js";
-import { Delivery } from "./leases.js";
 import { checkNames, omitUndefined, toFields } from "./options.js";
 import { FIRST_WAIT_SECONDS } from "./outage.js";
-import * as settle from "./settle.js";
+import { isTemporary, settleOnce } from "./settle.js";
 import { sendAlone } from "./step_batches.js";
 import { sendStep } from "./step_store.js";
 import { retryDelay, systemClock } from "./timing.js";
@@ -115,8 +116,8 @@ export class Receiver {
     delivery.leaseDeadline = systemClock.now() + limit.seconds; // The server renews the lease until then.
     const outcome = await this.#callHandler(delivery, limit.message);
     if (outcome === null) return { ...(limit.failure && this.#buildResponse(delivery, limit.failure)), status: 504 };
-    if (!this.#options.sendTraces) delete settle.leaseOutcome(outcome).error?.trace;
-    const remaining = settle.needsMoreScopes(outcome) ? await this.#settleThroughApi(delivery, outcome) : outcome;
+    if (!this.#options.sendTraces) delete outcomes.leaseOutcome(outcome).error?.trace;
+    const remaining = outcomes.needsMoreScopes(outcome) ? await this.#settleThroughApi(delivery, outcome) : outcome;
     return remaining === null ? { status: 202 } : this.#buildResponse(delivery, remaining);
   }
 
@@ -164,18 +165,18 @@ export class Receiver {
    * @param {Outcome} outcome
    */
   async #settleThroughApi(delivery, outcome) {
-    const name = outcome instanceof settle.Turn ? "Turn" : "question";
+    const name = outcome instanceof outcomes.Turn ? "Turn" : "question";
     const { event, generation, unsentProgress: progress } = delivery;
-    const settlement = settle.leaseOutcome(outcome);
+    const settlement = outcomes.leaseOutcome(outcome);
     if (settlement.outage) settlement.delaySeconds ??= FIRST_WAIT_SECONDS; // A turn does not slow the callback.
     try {
       const client = limitWaits(this.#getClient(), delivery);
       if (progress !== null) await client.renew(event.event_id, generation, { progress });
-      await settle.settleOnce(client, delivery, outcome, this.#log);
+      await settleOnce(client, delivery, outcome, this.#log);
       return null;
     } catch (error) {
-      if (settle.isTemporary(error) || !(error instanceof errors.RestanteError)) {
-        return settle.buildOutageRelease(
+      if (isTemporary(error) || !(error instanceof errors.RestanteError)) {
+        return outcomes.buildOutageRelease(
           `The receiver could not send the handler's ${name}: ${error}`,
           error?.retryAfterSeconds,
         );
@@ -183,7 +184,7 @@ export class Receiver {
       // Members can read an outage, so only the log has the details.
       this.#log.warn(`Settling failed event_id=${event.event_id} error=${error.message}`);
       if (hasLeaseEnded(error)) return null;
-      return settle.buildOutageRelease(`The handler's ${name} ${NEEDS_CREDENTIALS}`);
+      return outcomes.buildOutageRelease(`The handler's ${name} ${NEEDS_CREDENTIALS}`);
     }
   }
 
@@ -193,7 +194,7 @@ export class Receiver {
    * @param {Settlement} outcome
    */
   #buildResponse({ event, run, unsentProgress: progress }, outcome) {
-    const operation = settle.operationOf(outcome);
+    const operation = outcomes.operationOf(outcome);
     const fields = toFields({ ...outcome, run, progress });
     const headers = { ...JSON_HEADERS, [OUTCOME_HEADER]: outcome.outage ? "outage" : operation };
     if (!outcome.outage)
@@ -234,7 +235,7 @@ class CallbackStepStore {
     // A blocked event loop delays the timer.
     if (leaseRemainingMs === 0) delivery.stop("timeout");
     else if (handlerRun.steps.hasSaved && leaseRemainingMs <= this.#handBackMs) {
-      throw new settle.Release({ delaySeconds: 0 });
+      throw new outcomes.Release({ delaySeconds: 0 });
     }
   }
 
@@ -296,11 +297,11 @@ class CallbackStepStore {
    */
   #toOutage(delivery, error) {
     if (errors.isTransientError(error)) {
-      return new settle.Outage(`The receiver could not reach the API for a step: ${error}`, error.retryAfterSeconds);
+      return new outcomes.Outage(`The receiver could not reach the API for a step: ${error}`, error.retryAfterSeconds);
     }
     // Members can read an outage, so only the log has the details.
     this.log.warn(`Steps cannot be saved event_id=${delivery.event.event_id} error=${error.message}`);
-    return new settle.Outage(`The handler called step(), which ${NEEDS_CREDENTIALS}`);
+    return new outcomes.Outage(`The handler called step(), which ${NEEDS_CREDENTIALS}`);
   }
 }
 
@@ -343,7 +344,7 @@ function computeTimeLimit({ "restante-timeout": text, "webhook-timestamp": times
     `The handler was stopped after ${Math.round(seconds)} of its ${timeout} seconds, because the request was about ` +
     `${Math.round(late)} seconds late. Either the clock of the receiver or of the server's database is wrong, or the ` +
     "request waited for a busy receiver or a cold start.";
-  return { seconds, message, failure: settle.failAttempt("callback_late", message, "unknown") };
+  return { seconds, message, failure: outcomes.failAttempt("callback_late", message, "unknown") };
 }
 
 /** Return `origin` with the path and the query of `url`, which may be relative. */

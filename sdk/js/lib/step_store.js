@@ -6,7 +6,7 @@ import { retryDelay } from "./timing.js";
 
 /**
  * @import { Worker } from "./agent.js"
- * @import { Delivery } from "./leases.js"
+ * @import { Delivery } from "./job/delivery.js"
  * @import { FinishedStep, StepStore } from "./types.js"
  */
 

@@ -4,8 +4,8 @@ import type { Client, Frame, Position } from "../types/client.js";
 import type * as wire from "../types/wire.js";
 import type { ClientCore } from "./core.js";
 import type * as errors from "./errors.js";
-import type { Delivery } from "./leases.js";
-import type { Ack, Reject, Release, Turn } from "./settle.js";
+import type { Delivery } from "./job/delivery.js";
+import type { Ack, Reject, Release, Turn } from "./job/outcomes.js";
 
 export type { AgentOptions, StopReason, Summary } from "../types/agent.js";
 export type { Client, ClientOptions, Frame, Position } from "../types/client.js";

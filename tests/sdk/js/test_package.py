@@ -85,18 +85,20 @@ def test_browser_entry_points_import_only_files_of_the_package() -> None:
         path = pending.pop()
         visited.add(path)
         for name in imports(path):
-            assert name.startswith("./"), f"{path.name} imports {name}"
-            if (target := path.parent / name) not in visited:
+            assert name.startswith(("./", "../")), f"{path.name} imports {name}"
+            if (target := (path.parent / name).resolve()) not in visited:
+                assert target.is_relative_to(PACKAGE), f"{path.name} imports {name}"
                 pending.append(target)
-    unused = set(PACKAGE.glob("lib/*.js")) - visited
+    unused = set(PACKAGE.glob("lib/**/*.js")) - visited
     assert unused == set(PACKAGE.glob("lib/node_*.js"))
 
 
 def test_modules_have_no_import_cycle() -> None:
     graph = {
-        path.name: {Path(name).name for name in imports(path)} for path in PACKAGE.glob("lib/*.js")
+        path: {(path.parent / name).resolve() for name in imports(path)}
+        for path in PACKAGE.glob("lib/**/*.js")
     }
-    assert "leases.js" in graph["agent.js"]
+    assert PACKAGE / "lib/job/delivery.js" in graph[PACKAGE / "lib/agent.js"]
     graphlib.TopologicalSorter(graph).prepare()  # Raises CycleError, which lists the cycle.
 
 

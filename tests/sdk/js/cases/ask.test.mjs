@@ -235,6 +235,6 @@ test("only the server's own report proves who answered", () => {
 });
 
 test("an error with many carriage returns is shortened in linear time", async () => {
-  const { shortenError } = await importLib("error_text");
+  const { shortenError } = await importLib("job/error_text");
   assert.ok(shortenError('  File "\r'.repeat(500_000), 2000).length <= 2000);
 });

@@ -2,11 +2,11 @@
  * One run of a handler, in a worker, a receiver or a test. steps.js and questions.js interrupt the run when they refuse
  * a call or lack an answer. The first interruption decides the outcome, whatever the handler then returns or throws.
  */
+
+import * as errors from "../errors.js";
+import { quote } from "../escape.js";
+import { platform } from "../platform.js";
 import { CallPromise, CallTracker } from "./calls.js";
-import * as errors from "./errors.js";
-import { quote } from "./escape.js";
-import { platform } from "./platform.js";
-import { Questions } from "./questions.js";
 import {
   Ack,
   buildRelease,
@@ -15,13 +15,14 @@ import {
   outcomeOfError,
   outcomeOfResult,
   Reject,
-} from "./settle.js";
+} from "./outcomes.js";
+import { Questions } from "./questions.js";
 import { Steps } from "./steps.js";
 
 /**
  * @import { Call } from "./calls.js"
- * @import { Delivery } from "./leases.js"
- * @import { AgentOptions, Ending, Handler, Log, Outcome, StepStore } from "./types.js"
+ * @import { Delivery } from "./delivery.js"
+ * @import { AgentOptions, Ending, Handler, Log, Outcome, StepStore } from "../types.js"
  */
 
 export const MAX_NAME_LENGTH = 100;

@@ -1,17 +1,17 @@
 /** delivery.ask(): questions that an event asks once. `delivery.event.answers` holds their answers by name. */
-import { isObject, MAX_DEPTH, toJsonValue } from "./encoding.js";
-import * as errors from "./errors.js";
-import { quote } from "./escape.js";
-import { copyJson, isSameJson } from "./json.js";
-import { toFields } from "./options.js";
-import { platform } from "./platform.js";
-import { toQuestion } from "./publication.js";
-import { Reject } from "./settle.js";
+import { isObject, MAX_DEPTH, toJsonValue } from "../encoding.js";
+import * as errors from "../errors.js";
+import { quote } from "../escape.js";
+import { copyJson, isSameJson } from "../json.js";
+import { toFields } from "../options.js";
+import { platform } from "../platform.js";
+import { toQuestion } from "../publication.js";
+import { Reject } from "./outcomes.js";
 
 /**
  * @import { Call } from "./calls.js"
  * @import { HandlerRun } from "./handler_run.js"
- * @import { JsonObject } from "./types.js"
+ * @import { JsonObject } from "../types.js"
  */
 
 /** The questions of one run. A question is the `ask` field of a release. */

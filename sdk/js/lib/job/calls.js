@@ -1,5 +1,5 @@
 /** Tracks the unfinished calls of step() and ask() in one run of a handler, and which steps depend on each of them. */
-import { platform } from "./platform.js";
+import { platform } from "../platform.js";
 
 /** One call of step() or ask(). */
 export class Call {

@@ -1,17 +1,18 @@
 /** delivery.step(): functions that run once for an event. `delivery.event.steps` holds their results by name. */
-import { CaughtErrors } from "./caught_errors.js";
-import { jsonSize, toJsonValue } from "./encoding.js";
-import * as errors from "./errors.js";
-import { quote } from "./escape.js";
-import { checkFunction } from "./handler_options.js";
-import { PROXY_LIMIT } from "./http.js";
-import { copyJson } from "./json.js";
-import { listCauses, operationOf, Reject } from "./settle.js";
+
+import { jsonSize, toJsonValue } from "../encoding.js";
+import * as errors from "../errors.js";
+import { quote } from "../escape.js";
+import { checkFunction } from "../handler_options.js";
+import { PROXY_LIMIT } from "../http.js";
+import { copyJson } from "../json.js";
+import { Failures } from "./failures.js";
+import { listCauses, operationOf, Reject } from "./outcomes.js";
 
 /**
  * @import { Call } from "./calls.js"
  * @import { HandlerRun } from "./handler_run.js"
- * @import { FinishedStep, SdkError } from "./types.js"
+ * @import { FinishedStep, SdkError } from "../types.js"
  */
 
 const MAX_STEPS = 1000;
@@ -32,7 +33,7 @@ export class Steps {
     this.#run = run;
     this.#delivery = run.delivery;
     this.#countedNames = new Set(Object.keys(run.delivery.event.steps ?? {}));
-    this.#caught = new CaughtErrors(run.delivery.event.steps ?? {});
+    this.#caught = new Failures(run.delivery.event.steps ?? {});
   }
 
   /** @param {Call} call */

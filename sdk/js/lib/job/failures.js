@@ -6,11 +6,12 @@
  * calls throw them again.
  */
 
+import { describeError, rebuildError } from "./error_copies.js";
+
 const PREFIX = "restante:caught-errors-";
-const MAX_TEXT_LENGTH = 10_000;
 
 /** The errors of each step's calls, in this run and as the event has saved them. */
-export class CaughtErrors {
+export class Failures {
   #count = 0;
   /** @type {Map<string, any[]>} */
   #saved = new Map();
@@ -64,19 +65,3 @@ export class CaughtErrors {
 
 const permitsRetry = ({ status, question, answered_by: person, result }) =>
   status === "completed" && question !== null && (!person || ["accept", "edit"].includes(result?.decision));
-
-const shorten = (text) => text.slice(0, MAX_TEXT_LENGTH).replace(/\p{Surrogate}/gu, "?");
-
-/** Return an error's message, and its name and other fields that are texts, numbers or booleans. */
-export function describeError(error) {
-  const fields = Object.entries({ name: error?.name, ...(typeof error === "object" && error) })
-    .filter(([, value]) => ["string", "boolean"].includes(typeof value) || Number.isFinite(value))
-    .map(([name, value]) => [name, typeof value === "string" ? shorten(value) : value]);
-  return { message: shorten(String(error?.message ?? error)), fields: Object.fromEntries(fields) };
-}
-
-/** A class of the application cannot be found by its name, so such an error returns as an Error with that `name`. */
-export function rebuildError({ message, fields }) {
-  const Kind = [TypeError, RangeError, SyntaxError].find(({ name }) => name === fields.name) ?? Error;
-  return Object.assign(new Kind(message), fields);
-}
