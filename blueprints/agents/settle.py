@@ -21,6 +21,7 @@ from operator import itemgetter
 from time import monotonic
 from typing import Annotated, Any, ClassVar, Literal
 
+import orjson
 from pydantic import (
     AfterValidator,
     Field,
@@ -83,6 +84,7 @@ router = Router(agents, tag="Claims", delivery=True, access=own_agent(ScopeActio
 
 
 MAX_SETTLEMENTS = 1000
+MAX_ENCLOSING_STEPS = 100
 SQLITE_PART_SIZE = 100
 """The most settlements of a batch in one transaction on SQLite, where all others wait for it."""
 
@@ -174,6 +176,13 @@ class Question(AddressedPublication):
     step: StepName | None = Field(
         None, description="The name of the unfinished step that asks. The answer repeats it."
     )
+    enclosing_steps: Annotated[list[StepName], Field(max_length=MAX_ENCLOSING_STEPS)] | None = (
+        Field(
+            None,
+            description="The names of all unfinished steps around the question, if steps are nested. "
+            "The answer in `answers` repeats them, so the question needs a `name`.",
+        )
+    )
 
     def add_to(
         self, release: Settlement, call: ApiRequest, agent_ids: Mapping[str, bytes]
@@ -202,7 +211,8 @@ class Question(AddressedPublication):
                 ),  # `ask_and_wait` knows the event's project.
                 traceparent=trace,
             )
-        label = QuestionLabel(self.name or "", self.recipients[0], self.step)
+        enclosing = None if self.enclosing_steps is None else orjson.dumps(self.enclosing_steps)
+        label = QuestionLabel(self.name or "", self.recipients[0], self.step, enclosing)
         claim = release.event_id, release.claim_generation
         return Release(*claim, run=release.run, ask=ask, label=label)
 

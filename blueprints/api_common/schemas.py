@@ -172,6 +172,9 @@ class NamedAnswer(Answer):
     )
     to: str = Field(description="The recipient's name or ID, as the question gave it.")
     step: str | None = Field(default=None, description="Present if the question named a step.")
+    enclosing_steps: list[str] | None = Field(
+        default=None, description="Present if the question named the steps around it."
+    )
 
 
 class ClaimedEvent(Event):

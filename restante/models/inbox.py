@@ -200,7 +200,7 @@ class EventStep(Model):
     number: Mapped[int] = mapped_column(SmallInteger)
     """The number of steps that the event had once this row was saved."""
     size: Mapped[int]
-    """The bytes that `question` and `result` count for."""
+    """The bytes that `question`, `result` and `enclosing_steps` count for."""
     saved_at: Mapped[datetime]
     generation: Mapped[int] = mapped_column(Number)
     consumer: Mapped[str | None] = mapped_column(String(128))
@@ -214,6 +214,8 @@ class EventStep(Model):
     """The question's payload."""
     result: Mapped[bytes | None] = mapped_column(Blob)
     """The step's result, or the question's outcome as a JSON object. NULL until it has one."""
+    enclosing_steps: Mapped[bytes | None] = mapped_column(Blob)
+    """The names of all steps around a question as a JSON array, if the asker gave them."""
 
 
 class ScheduledEvent(Model):

@@ -17,7 +17,7 @@ from restante.errors import NotFound
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.steps import StepRow
 from restante.inbox.state.reports import parse_without_result
-from restante.inbox.state.saved_questions import extract_result
+from restante.inbox.state.saved_questions import describe_enclosing_steps, extract_result
 from restante.lifecycle import Status
 from restante.models.accounts import DEFAULT_KEEP_PAYLOAD_SECONDS
 from restante.models.members import Role
@@ -152,7 +152,8 @@ def _build_log_entry(row: StepRow) -> dict[str, Any]:
     entry = {"name": row.name, "at": format_timestamp(row.saved_at), "generation": row.generation}
     if row.question_id is None:
         return {"kind": "step", **entry}
-    return {"kind": "question", **entry, "to": row.addressee, "step": row.asked_in}
+    entry |= {"to": row.addressee, "step": row.asked_in, **describe_enclosing_steps(row)}
+    return {"kind": "question", **entry}
 
 
 def _describe(facts: Mapping[str, Any], content: VisibleContent) -> Iterator[str]:

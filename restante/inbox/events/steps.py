@@ -55,6 +55,7 @@ class StepRow(NamedTuple):
     asked_in: str | None = None
     question: bytes | None = None
     result: bytes | None = None
+    enclosing_steps: bytes | None = None
 
 
 class FinishedStep(NamedTuple):
@@ -208,4 +209,4 @@ _NOT_KEPT = CompiledStatement(
     .where(_IS_LISTED, KeptPayload.event_id.is_(None))
 )
 _INSERT = BulkInsert(EventStep, *StepRow._fields)
-_DROP = BulkUpdate(EventStep, clears=("question", "result"), size=0)
+_DROP = BulkUpdate(EventStep, clears=("question", "result", "enclosing_steps"), size=0)

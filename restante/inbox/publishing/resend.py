@@ -189,9 +189,9 @@ def _find_problem(question: StepRow, from_step: str) -> str | None:
         return "it got no answer"
     if not question.name:
         return "only an answer with a name can be copied"
-    return (
-        "it was asked inside the step that runs again" if question.asked_in == from_step else None
-    )
+    if saved_questions.is_asked_inside(question, from_step):
+        return "it was asked inside the step that runs again"
+    return None
 
 
 _ASKED_A_PERSON = "it was put to a person, whose answer is never copied"

@@ -45,11 +45,13 @@ class QuestionLabel(NamedTuple):
     Attributes:
         to: The recipient's name or ID, as the asker gave it.
         step: The step whose function asked the question.
+        enclosing_steps: The names of all steps around the question, as the text of a JSON array.
     """
 
     name: str = ""
     to: str | None = None
     step: str | None = None
+    enclosing_steps: bytes | None = None
 
 
 class Answer(NamedTuple):
@@ -112,7 +114,8 @@ def save_question(
         PayloadTooLarge: The question has a name, and does not fit beside the event's steps.
     """
     replaced = _find_by_name(session, asker.event_id, label.name) if has_rows(asker) else None
-    size, freed = len(question.payload), replaced.size if replaced else 0
+    size = _count_bytes(question.payload, label.enclosing_steps)
+    freed = replaced.size if replaced else 0
     error = find_size_error("The question", size, asker.step_bytes - freed, "/ask/payload")
     if error and label.name:
         raise error
@@ -133,7 +136,15 @@ def name_question(
 ) -> None:
     """Give the result of `find_unnamed_twin` a name, as if its locked event had just asked it."""
     statement = update(EventStep).filter_by(event_id=twin.event_id, name_hash=twin.name_hash)
-    session.execute(statement.values(_build_columns(asker, label, now)))
+    added = _count_bytes(label.enclosing_steps) - _count_bytes(twin.enclosing_steps)
+    columns = _build_columns(asker, label, now)
+    session.execute(statement.values(**columns, size=EventStep.size + added))
+    if added:
+        _ADD_BYTES.defer(session, [(rows.primary_key(asker), (added,))])
+
+
+def _count_bytes(*values: bytes | None) -> int:
+    return sum(len(value) for value in values if value)
 
 
 def _build_columns(asker: EventRow, label: QuestionLabel, now: datetime) -> dict[str, Any]:
@@ -145,6 +156,7 @@ def _build_columns(asker: EventRow, label: QuestionLabel, now: datetime) -> dict
         "generation": asker.claim_generation,
         "addressee": label.to,
         "asked_in": label.step,
+        "enclosing_steps": label.enclosing_steps,
     }
 
 
@@ -163,7 +175,7 @@ def save_answers(
         asker, question_id = by_id[saved.event_id], not_null(saved.question_id)
         if not _is_final(asker, saved):
             outcome = _format_outcome(question_id, answers[question_id])
-            size = len(saved.question or b"") + len(outcome)
+            size = _count_bytes(saved.question, saved.enclosing_steps, outcome)
             outcomes.append(((saved.event_id, saved.name_hash), (outcome, size)))
             added.append((rows.primary_key(asker), (size - saved.size,)))
     _SAVE_OUTCOME.defer(session, outcomes)
@@ -198,9 +210,21 @@ def describe_named(asker: EventRow, saved: Sequence[StepRow]) -> dict[str, objec
         | {"redriven": not asker.asks and (row.question_id, row.number) == last}
         | {"to": row.addressee}
         | ({"step": row.asked_in} if row.asked_in else {})
+        | describe_enclosing_steps(row)
         for row in saved
         if row.name and row.question_id and row.result is not None
     }
+
+
+def describe_enclosing_steps(question: StepRow) -> dict[str, list[str]]:
+    """Return a question's field `enclosing_steps`, or no field if the asker did not give it."""
+    stored = question.enclosing_steps
+    return {"enclosing_steps": orjson.loads(stored)} if stored else {}
+
+
+def is_asked_inside(question: StepRow, step_name: str) -> bool:
+    """Return whether a step's function has asked a question, itself or in a nested step."""
+    return step_name in (question.asked_in, *orjson.loads(question.enclosing_steps or b"[]"))
 
 
 def load_names(session: Session, asker_id: bytes) -> dict[str, str]:

@@ -596,6 +596,8 @@ export interface NamedAnswer extends Answer {
   to: string;
   /** Present if the question named a step. */
   step?: string | null;
+  /** Present if the question named the steps around it. */
+  enclosing_steps?: string[] | null;
 }
 
 /** The recipient's current connection. */

@@ -48,7 +48,7 @@ ERASED_COLUMNS = {
     "event_failure": "code message trace",
     "event_history": "consumer reason reference",
     "event_run": "report",
-    "event_step": "name consumer asked_in question result",
+    "event_step": "name consumer asked_in enclosing_steps question result",
     "agent_inbox": "consumer",
     "idempotency_key": "result_ids",
     "inbox_outage": "reason",

@@ -165,3 +165,39 @@ def test_question_counts_towards_the_size_limit_but_its_answer_is_never_refused(
     event = exchange(alice, event, bob, "y" * 100_000, name="a")
     assert read_results(event) == {"a": "y" * 100_000}
     assert save(alice, event, "small").status_code == 413
+
+
+@pytest.mark.parametrize("has_twin", [False, True])
+@pytest.mark.parametrize("names", [[], ["run", 'tool "é"']])
+def test_answer_repeats_the_enclosing_steps(alice, bob, ci, names, has_twin):
+    event = start(ci, alice)
+    if has_twin:
+        ask(alice, exchange(alice, event, bob, 1), bob, name="a", enclosing_steps=names)
+        (event,) = alice.claim()
+    else:
+        event = exchange(alice, event, bob, 1, name="a", enclosing_steps=names)
+    assert event["answers"]["a"]["enclosing_steps"] == names
+    assert "enclosing_steps" not in exchange(alice, event, bob, 2, name="a")["answers"]["a"]
+
+
+@pytest.mark.parametrize(
+    ("names", "suffix"), [("a", ""), ([""], "/0"), (["a", "x" * 101], "/1"), (["a"] * 101, "")]
+)
+def test_invalid_enclosing_steps_return_422(alice, bob, ci, names, suffix):
+    question = build_ask(bob, name="a", enclosing_steps=names)
+    response = try_settle(alice, start(ci, alice), "release", ask=question)
+    assert pointers(response) == [f"/ask/enclosing_steps{suffix}"]
+
+
+@pytest.mark.parametrize("has_twin", [False, True])
+def test_enclosing_steps_count_towards_the_size_limit(alice, bob, ci, has_twin):
+    event, names = start(ci, alice), ["x" * 100] * 100
+    if has_twin:
+        ask(alice, exchange(alice, event, bob, 1), bob, name="a", enclosing_steps=names)
+        (event,) = alice.claim()
+    else:
+        event = exchange(alice, event, bob, 1, name="a", enclosing_steps=names)
+    assert save(alice, event, "large", "x" * (MAX_STEP_BYTES - 10_000)).status_code == 413
+    assert save(alice, event, "large", "x" * (MAX_STEP_BYTES - 12_000)).status_code == 200
+    question = build_ask(bob, name="b", enclosing_steps=names)
+    assert try_settle(alice, event, "release", ask=question).status_code == 413

@@ -83,7 +83,8 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
             asker,
             asker.claim(limit=1)[0],
             "release",
-            ask=question | {"priority": 9, "name": marker, "step": marker},
+            ask=question
+            | {"priority": 9, "name": marker, "step": marker, "enclosing_steps": [marker]},
         )
         settle(asked, asked.claim(limit=1)[0], result=marker)
         settle(asker, asker.claim(limit=1)[0], "release", delay_seconds=3600)

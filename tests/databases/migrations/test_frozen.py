@@ -71,6 +71,7 @@ CHECKSUMS = {
     "0033": {"sqlite": "917b99cab404e32e", "mysql": "7448f71e97229e14"},
     "0034": {"sqlite": "d546ebd6047290f9", "mysql": "c74c6c9f8eed21dd"},
     "0035": {"sqlite": "4f53cda18c2baa0c", "mysql": "4f53cda18c2baa0c"},
+    "0036": {"sqlite": "df65d7f9e8c90b42", "mysql": "5321904de30189dc"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

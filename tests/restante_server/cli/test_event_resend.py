@@ -98,6 +98,18 @@ def test_question_inside_the_chosen_step_is_asked_again(cli: ServerCli, jobs: Jo
     assert jobs.claim_saved() == (["tool:2", "tool:1"], ["outer", "inner"])
 
 
+def test_question_inside_a_nested_step_is_asked_again(cli: ServerCli, jobs: Jobs) -> None:
+    original = jobs.start()
+    jobs.ask_agent("facts", step="inner", enclosing_steps=["outer", "inner"])
+    jobs.step("inner", "outer", "send")
+    jobs.finish()
+    assert cli.json("event show", original)["step_log"][0]["enclosing_steps"] == ["outer", "inner"]
+    assert "inside" in cli.json("event resend --from-step outer", original)["warning"]
+    assert jobs.claim_saved() == ([], [])
+    cli.json("event resend --from-step send", original)
+    assert jobs.claim()["answers"]["facts"]["enclosing_steps"] == ["outer", "inner"]
+
+
 def test_caught_errors_are_kept_but_cannot_be_chosen(cli: ServerCli, jobs: Jobs) -> None:
     original = jobs.start()
     jobs.step(CAUGHT)
