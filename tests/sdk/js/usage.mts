@@ -41,9 +41,6 @@ new Release({ error: { code: "busy" } });
 // @ts-expect-error: The worker's state is not public.
 new Agent(client, (delivery) => delivery.claimId);
 
-// @ts-expect-error: An answer comes from ask().
-new Agent(client, (delivery) => delivery.answer);
-
 const approve = async ({ payload, ask }: Delivery<Task>) => (await ask<number>("review", "approvals", payload)).value;
 const delivery = makeDelivery(task, { orderingKey: "k", event_id: "evt_1", producer: { name: "shop" } });
 (await runHandler(approve, delivery))?.toFixed();

@@ -147,13 +147,6 @@ export class Delivery {
     return (name, to, payload, options) => this.handlerRun.ask(name, to, payload, options);
   }
 
-  /** With undefined here, a handler would take an answered question for a new one. */
-  get answer() {
-    throw new errors.ConfigurationError(
-      "A delivery has no answer property. Call await delivery.ask(name, to, payload), which returns the answer.",
-    );
-  }
-
   throwIfStopped() {
     if (!this.stopped) return;
     const error = new errors.Stopped(this.stopReason);

@@ -68,10 +68,6 @@ test("only a person's answer has a decision", async () => {
   }
 });
 
-test("reading delivery.answer points to ask", () => {
-  assert.throws(() => makeDelivery().answer, /delivery\.ask/);
-});
-
 test("a question without a result rejects the event, unless the handler catches the error", async () => {
   const wrap = (build) => (delivery) => review(delivery).catch((error) => Promise.reject(build(error)));
   for (const [handler, answer, reason] of [
