@@ -32,13 +32,13 @@ from restante_agent.version import __version__
 if TYPE_CHECKING:
     from restante_agent._internal.handler_context import caused_by
     from restante_agent.client import AsyncClient, Client
+    from restante_agent.job.delivery import Delivery, current_delivery
     from restante_agent.memory import MemoryView, catch_up, catch_up_async
     from restante_agent.reader import Reader
     from restante_agent.types import Answer, Event, Publication
     from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject, Release, Turn
     from restante_agent.untrusted import render_untrusted
     from restante_agent.worker.agent import Agent, AsyncAgent
-    from restante_agent.worker.delivery import Delivery, current_delivery
 
 else:
     # The same modules, with the slowest to import last.
@@ -50,12 +50,11 @@ else:
         "client",
         "memory",
         "reader",
-        "worker.delivery",
+        "job.delivery",
         "worker.agent",
     )
     _OTHER_MODULES = ("errors", "types", "outbox", "callbacks", "testing")
     _SYNONYMS = {
-        "Ask": "delivery.ask(name, to, payload)",
         "Worker": "Agent",
         "Nack": "Release",
         "Retry": "Release or AttemptFailed",

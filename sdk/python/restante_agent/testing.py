@@ -15,13 +15,13 @@ from restante_agent import _json, errors
 from restante_agent._internal.handler_context import get_handler_context, use_context
 from restante_agent._internal.past_events import read_past_event
 from restante_agent.client import run_blocking
+from restante_agent.job.delivery import Delivery, RunningDelivery
+from restante_agent.job.step_results import MAX_BYTES, MAX_STEPS
+from restante_agent.job.steps import Job, StepStore, check_name
 from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from restante_agent.types.inbox import Producer
 from restante_agent.types.publishing import build_publication
-from restante_agent.worker.delivery import Delivery, WorkerDelivery
-from restante_agent.worker.step_results import MAX_BYTES, MAX_STEPS
-from restante_agent.worker.steps import Job, StepStore, check_name
 
 __all__ = ["get_questions", "get_saved_steps", "make_delivery", "run_handler"]
 
@@ -65,10 +65,6 @@ def make_delivery(
             has lost its payload or is redacted.
 
     """
-    if "answer" in fields:
-        raise TypeError(
-            'Pass answers by the names of their questions: answers={"review": "accept"}.'
-        )
     if (past := read_past_event(payload, from_step)) is not None:
         payload, fields = past.payload, past.fields | fields
         steps = past.steps | _check_steps(steps or {})
@@ -79,7 +75,7 @@ def make_delivery(
     event.setdefault("claim_generation", event["attempts"])
     if event.get("ordering_key") is not None:
         event = {"ordering_sequence": 1, "fence": event["claim_generation"], **event}
-    delivery = WorkerDelivery(_decode(ClaimedEvent, event))
+    delivery = RunningDelivery(_decode(ClaimedEvent, event))
     delivery.step_store = _MemoryStore(event.get("steps", {}), _check_answers(answers or {}))
     if stop_reason is not None:
         _check_choice("stop_reason", stop_reason, tuple(StopReason))
@@ -164,8 +160,10 @@ class _MemoryStore(StepStore):
         run_blocking(job())
 
 
-def _get_own(delivery: Delivery) -> WorkerDelivery:
-    if not (isinstance(delivery, WorkerDelivery) and isinstance(delivery.step_store, _MemoryStore)):
+def _get_own(delivery: Delivery) -> RunningDelivery:
+    if not (
+        isinstance(delivery, RunningDelivery) and isinstance(delivery.step_store, _MemoryStore)
+    ):
         raise TypeError("Pass a delivery from make_delivery.")
     return delivery
 
@@ -175,7 +173,7 @@ def _get_store(delivery: Delivery) -> _MemoryStore:
 
 
 @contextmanager
-def _applying_interruption(delivery: WorkerDelivery) -> Iterator[None]:
+def _applying_interruption(delivery: RunningDelivery) -> Iterator[None]:
     try:
         with use_context(get_handler_context()._replace(delivery=delivery)):
             yield

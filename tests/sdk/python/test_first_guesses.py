@@ -27,14 +27,14 @@ from restante_agent import (
     Release,
     Turn,
 )
-from restante_agent.resources import Calls
-from restante_agent.types import PublishedEvent, PublishResult, Settlement
-from restante_agent.worker.actions import (
+from restante_agent.job.outcomes import (
     action_for_error,
     action_for_result,
     find_raised_outcome,
     remove_trace,
 )
+from restante_agent.resources import Calls
+from restante_agent.types import PublishedEvent, PublishResult, Settlement
 from tests.sdk.python.agents import make_agent, make_delivery
 from tests.sdk.python.callbacks.requests import deliver
 from tests.sdk.python.fake_inbox import FakeInbox

@@ -8,9 +8,10 @@ from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
+from restante_agent.job import outcomes
+from restante_agent.job.delivery import RunningDelivery
 from restante_agent.types.outcomes import Action, Outage, Turn, Waiting
 from restante_agent.worker import actions
-from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
 ADD_CREDENTIALS = (
@@ -31,7 +32,7 @@ class ApiSettler:
         self._client = client
 
     async def settle(
-        self, runtime: Runtime, delivery: WorkerDelivery, action: Waiting | Turn
+        self, runtime: Runtime, delivery: RunningDelivery, action: Waiting | Turn
     ) -> Outage | None:
         """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
         name, event_id = "Turn" if isinstance(action, Turn) else "question", delivery.event.event_id
@@ -43,7 +44,7 @@ class ApiSettler:
                 await runtime.call(run_blocking, _send(BlockingAdapter(client), delivery, action))
         except actions.RETRIED_ERRORS as error:
             reason = f"The receiver could not send the handler's {name}: {error}"
-            return actions.make_outage(reason, errors.get_retry_after(error))
+            return outcomes.make_outage(reason, errors.get_retry_after(error))
         except errors.RestanteError as error:
             # Members can read an outage, so only the log has details such as the saved logins.
             log.warning("Settling failed event_id=%s error=%s", event_id, error)
@@ -60,7 +61,7 @@ class ApiSettler:
         return self._client
 
 
-async def _send(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> None:
+async def _send(client: AsyncApi, delivery: RunningDelivery, action: Action) -> None:
     # Give up in time to report an outage. A timeout of the callback could use an attempt.
     share_seconds = delivery.lease_remaining_ms / 1000 / (_ATTEMPTS + 2)
     client = client.with_options(
@@ -69,9 +70,9 @@ async def _send(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> N
     )
     if (progress := delivery.unsent_progress) is not None:
         await client.renew(delivery.event.event_id, delivery.generation, progress=progress)
-    if isinstance(ending := actions.get_ending(action), Outage):
+    if isinstance(ending := outcomes.get_ending(action), Outage):
         delay = ending.seconds or FIRST_WAIT_SECONDS  # A turn does not slow the callback.
-        action = actions.replace_release(action, Outage(ending.reason, delay))
+        action = outcomes.replace_release(action, Outage(ending.reason, delay))
     await actions.settle_once(client, delivery, action)
 
 

@@ -8,9 +8,9 @@ from threading import Timer
 
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.logs import log
+from restante_agent.job.delivery import RunningDelivery
 from restante_agent.types import FailureOutcome, StopReason
 from restante_agent.types.outcomes import AttemptFailed
-from restante_agent.worker.delivery import WorkerDelivery
 
 _DEFAULT_TIMEOUT_SECONDS = 60
 _RESPONSE_SECONDS = 2.0
@@ -61,7 +61,7 @@ class Deadline:
         """Whether the handler has used half of its time."""
         return self._half_over_at <= elapsed_seconds()
 
-    def start_timer(self, delivery: WorkerDelivery) -> None:
+    def start_timer(self, delivery: RunningDelivery) -> None:
         """Stop a delivery whose handler starts now at the deadline. The server holds it until then."""
         now = elapsed_seconds()
         seconds = max(0.0, self._ends_at - now)

@@ -15,7 +15,7 @@ import anyio
 from restante_agent._internal import checks
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.event_loops import get_call_soon
-from restante_agent._internal.handler_context import HandlerContext, use_context
+from restante_agent._internal.handler_context import HandlerContext
 from restante_agent._internal.logs import log
 from restante_agent._internal.tracebacks import hide_locals
 from restante_agent.callbacks.adapters import (
@@ -46,13 +46,12 @@ from restante_agent.callbacks.verifier import (
 )
 from restante_agent.client import AsyncClient, Client, run_blocking
 from restante_agent.errors import ConfigurationError, Stopped
-from restante_agent.protocol.tracing import trace_handler
+from restante_agent.job import outcomes
+from restante_agent.job.delivery import Delivery, RunningDelivery
+from restante_agent.job.handler_run import HandlerRun, await_in_context
 from restante_agent.types import ClaimedEvent, StopReason
 from restante_agent.types.decoding import decode
-from restante_agent.types.outcomes import Action, AttemptFailed, Outage, Turn, Waiting
-from restante_agent.worker import actions
-from restante_agent.worker.agent import await_in_context
-from restante_agent.worker.delivery import Delivery, WorkerDelivery
+from restante_agent.types.outcomes import AttemptFailed, Outage, Turn, Waiting
 
 _EXITED = (
     "The handler exited with {code!r}. If it did not call sys.exit, the web server stopped it."
@@ -171,71 +170,52 @@ class Receiver:
     async def _deliver(self, runtime: Runtime, event: ClaimedEvent, deadline: Deadline) -> Response:
         if deadline.has_passed:
             return report_outage(_LATE)
-        delivery = WorkerDelivery(event)
+        delivery = RunningDelivery(event)
         delivery.step_store = CallbackStepSaver(self._api.get_client, runtime, deadline)
+        context = HandlerContext(
+            event.event_id, project=event.project, agent_id=self._agent_id, delivery=delivery
+        )
+        run = HandlerRun(
+            delivery, context, is_async=runtime.is_async, outage_errors=self._outage_errors
+        )
         try:
-            action = await self._run_handler(runtime, delivery, deadline)
+            action = await run.execute(partial(self._call_handler, runtime, deadline), awaits=True)
+        except checks.HandlerDidNotRun as error:
+            action = outcomes.make_outage(error, None)
         finally:
             deadline.cancel_timer()
-            await delivery.end_steps(is_async=runtime.is_async)
-        if (action := actions.apply_interruption(delivery, action)) is None:
+        if action is None:
             return report_timeout(delivery, deadline.failure)
         if not self._send_traces:
-            action = actions.remove_trace(action)
+            action = outcomes.remove_trace(action)
         if isinstance(action, Waiting | Turn):
             outage = await self._api.settle(runtime, delivery, action)
             return (b"", 202, {}) if outage is None else build_outcome_response(delivery, outage)
         return build_outcome_response(delivery, action)
 
-    async def _run_handler(
-        self, runtime: Runtime, delivery: WorkerDelivery, deadline: Deadline
-    ) -> Action | None:
-        """Call the handler and return what to send to the server, or None if it has stopped."""
-        event = delivery.event
-        context = HandlerContext(
-            event.event_id, project=event.project, agent_id=self._agent_id, delivery=delivery
-        )
-        try:
-            with use_context(context), trace_handler(event) as delivery.traceparent:
-                try:
-                    with actions.log_caught_outcome(delivery):
-                        result = await self._call_handler(runtime, delivery, deadline)
-                except BaseException as raised:
-                    if (result := actions.find_raised_outcome(raised)) is None:
-                        raise
-            delivery.check_steps_awaited()
-            return actions.action_for_result(delivery, result)
-        except checks.HandlerDidNotRun as error:
-            return actions.make_outage(error, None)
-        except SystemExit as error:
-            failure = AttemptFailed("SystemExit", _EXITED.format(code=error.code))
-            failure.__cause__ = error
-            return actions.handle_error(delivery, failure, ())
-        except BaseException as error:
-            if actions.is_interruption(error):
-                raise
-            return actions.handle_error(delivery, error, self._outage_errors)
-
     async def _call_handler(
-        self, runtime: Runtime, delivery: WorkerDelivery, deadline: Deadline
+        self, runtime: Runtime, deadline: Deadline, delivery: RunningDelivery
     ) -> object:
-        if checks.is_async_function(self._handler):
-            result = self._start_handler(delivery, deadline)
-        else:
-            result = await runtime.call(self._start_handler, delivery, deadline)
-        if inspect.isawaitable(result):
-            result = await runtime.wait(_await_until_timeout(result, delivery))
+        try:
+            if checks.is_async_function(self._handler):
+                result = self._start_handler(delivery, deadline)
+            else:
+                result = await runtime.call(self._start_handler, delivery, deadline)
+            if inspect.isawaitable(result):
+                result = await runtime.wait(_await_until_timeout(result, delivery))
+        except SystemExit as error:
+            raise AttemptFailed("SystemExit", _EXITED.format(code=error.code)) from error
         checks.check_handler_ran(result, "Await it in the handler.")
         return result
 
-    def _start_handler(self, delivery: WorkerDelivery, deadline: Deadline) -> object:
+    def _start_handler(self, delivery: RunningDelivery, deadline: Deadline) -> object:
         if deadline.has_passed:  # The request has waited too long for a thread.
             return Outage(_LATE)
         deadline.start_timer(delivery)
         return self._handler(delivery)
 
 
-async def _await_until_timeout(result: Awaitable[object], delivery: WorkerDelivery) -> object:
+async def _await_until_timeout(result: Awaitable[object], delivery: RunningDelivery) -> object:
     """Await an async handler, and cancel it after its delivery is stopped."""
     with anyio.CancelScope() as scope:
         call_soon = get_call_soon()

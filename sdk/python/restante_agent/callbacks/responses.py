@@ -6,10 +6,10 @@ import math
 
 from restante_agent import _json
 from restante_agent._internal.logs import log
+from restante_agent.job.delivery import RunningDelivery
 from restante_agent.resources.leases import encode_settlement
 from restante_agent.types import Settlement
 from restante_agent.types.outcomes import Ack, AttemptFailed, Ending, Outage, Reject, Release
-from restante_agent.worker.delivery import WorkerDelivery
 
 Response = tuple[bytes, int, dict[str, str]]
 """The body, the status and the headers, as a Flask view returns them."""
@@ -31,7 +31,7 @@ def report_outage(reason: str) -> Response:
     return _json.dumps({"outage": {"reason": reason}}), _STATUSES[Outage], headers
 
 
-def report_timeout(delivery: WorkerDelivery, failure: AttemptFailed | None) -> Response:
+def report_timeout(delivery: RunningDelivery, failure: AttemptFailed | None) -> Response:
     """Return the response for a handler that was stopped, with the error that explains it, if any."""
     if failure is None:
         return b"", 504, {}
@@ -39,7 +39,7 @@ def report_timeout(delivery: WorkerDelivery, failure: AttemptFailed | None) -> R
     return body, 504, headers
 
 
-def build_outcome_response(delivery: WorkerDelivery, ending: Ending) -> Response:
+def build_outcome_response(delivery: RunningDelivery, ending: Ending) -> Response:
     """Return the response that settles an event. Its body has the fields of a settle request."""
     settlement = Settlement(delivery.event.event_id, delivery.generation, ending, delivery.run)
     operation, fields = encode_settlement(settlement)

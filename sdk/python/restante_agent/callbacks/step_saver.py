@@ -14,11 +14,11 @@ from restante_agent.callbacks.api_settler import ADD_CREDENTIALS
 from restante_agent.callbacks.deadline import Deadline
 from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncClient, Client, run_blocking
+from restante_agent.job import outcomes
+from restante_agent.job.delivery import RunningDelivery
+from restante_agent.job.steps import Job, StepStore
 from restante_agent.types import RenewResult, Step, StopReason
 from restante_agent.types.outcomes import Outage, Release
-from restante_agent.worker import actions
-from restante_agent.worker.delivery import WorkerDelivery
-from restante_agent.worker.steps import Job, StepStore
 
 _ATTEMPTS = 10
 _MIN_TIMEOUT_SECONDS = 2.0
@@ -37,10 +37,10 @@ class CallbackStepSaver(StepStore):
         self._get_client, self._wait = get_client, runtime.make_waiter()
         self._deadline, self._has_access, self._has_saved = deadline, False, False
 
-    def is_ready(self, delivery: WorkerDelivery) -> bool:
+    def is_ready(self, delivery: RunningDelivery) -> bool:
         return self._has_access and delivery.lease_remaining_ms > 0 and not self._must_hand_back()
 
-    async def prepare(self, delivery: WorkerDelivery) -> None:
+    async def prepare(self, delivery: RunningDelivery) -> None:
         if not delivery.lease_remaining_ms:
             delivery.stop(StopReason.TIMEOUT)
             return
@@ -57,7 +57,7 @@ class CallbackStepSaver(StepStore):
             raise _make_outage(delivery, error, "reach the API before a step") from None
         self._has_access = True
 
-    async def save(self, delivery: WorkerDelivery, step: Step) -> None:
+    async def save(self, delivery: RunningDelivery, step: Step) -> None:
         run = delivery.unsent_run
         try:
             renewed = self._renew(delivery, delivery.generation, step=step, run=run)
@@ -73,10 +73,10 @@ class CallbackStepSaver(StepStore):
         except errors.RestanteError as error:
             raise _make_outage(delivery, error, f"save the step {step['name']!r}") from None
 
-    def stop_if_shutting_down(self, delivery: WorkerDelivery) -> None:
+    def stop_if_shutting_down(self, delivery: RunningDelivery) -> None:
         pass  # The web server decides when a request ends.
 
-    def get_grace_seconds(self, delivery: WorkerDelivery) -> float:
+    def get_grace_seconds(self, delivery: RunningDelivery) -> float:
         return delivery.lease_remaining_ms / 2000  # The response must not be late.
 
     def start(self, job: Job) -> None:
@@ -86,7 +86,7 @@ class CallbackStepSaver(StepStore):
     def _must_hand_back(self) -> bool:
         return self._has_saved and self._deadline.is_half_over
 
-    def _renew(self, delivery: WorkerDelivery, generation: int, **fields: Any) -> RenewResult:
+    def _renew(self, delivery: RunningDelivery, generation: int, **fields: Any) -> RenewResult:
         # Give up in time to report an outage. A timeout of the callback could use an attempt.
         client, seconds = self._get_client(), delivery.lease_remaining_ms / 1000
         timeout = max(seconds * 0.4 / _ATTEMPTS, _MIN_TIMEOUT_SECONDS)
@@ -101,10 +101,10 @@ class CallbackStepSaver(StepStore):
         return client.renew(event_id, generation, **fields)
 
 
-def _make_outage(delivery: WorkerDelivery, error: errors.RestanteError, task: str) -> Outage:
+def _make_outage(delivery: RunningDelivery, error: errors.RestanteError, task: str) -> Outage:
     if isinstance(error, errors.TRANSIENT_ERRORS):
         reason = f"The receiver could not {task}: {error}"
-        return actions.make_outage(reason, errors.get_retry_after(error))
+        return outcomes.make_outage(reason, errors.get_retry_after(error))
     # Members can read an outage, so only the log has details such as the saved logins.
     log.warning("Steps cannot be saved event_id=%s error=%s", delivery.event.event_id, error)
     return Outage(f"The handler called delivery.step, {ADD_CREDENTIALS}")

@@ -22,10 +22,10 @@ from restante_agent.cli.options import (
 from restante_agent.cli.output import format_command, replace_detail
 from restante_agent.client import BlockingAdapter, Client, run_blocking
 from restante_agent.errors import InsufficientScope, RestanteError, StaleClaim
+from restante_agent.job.error_text import shorten_trace
 from restante_agent.types import FailureOutcome
 from restante_agent.types.outcomes import AttemptFailed, Reject
 from restante_agent.worker.actions import ack_or_reject
-from restante_agent.worker.error_text import shorten_trace
 
 T = TypeVar("T")
 

@@ -30,7 +30,7 @@ from pydantic import TypeAdapter
 from pydantic_core import from_json, to_jsonable_python
 
 from restante_agent.contrib.runs import AgentRun, refuse, start_run
-from restante_agent.worker.delivery import find_current_delivery
+from restante_agent.job.delivery import find_current_delivery
 
 __all__ = ["RestanteRunner"]
 

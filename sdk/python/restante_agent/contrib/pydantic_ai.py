@@ -29,7 +29,7 @@ from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler, WrapToo
 from pydantic_ai.tools import AgentDepsT
 
 from restante_agent.contrib.runs import AgentRun, start_run
-from restante_agent.worker.delivery import find_current_delivery
+from restante_agent.job.delivery import find_current_delivery
 
 __all__ = ["RestanteDurability"]
 

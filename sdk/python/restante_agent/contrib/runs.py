@@ -17,11 +17,11 @@ from typing import Any, NamedTuple, NoReturn
 from weakref import WeakKeyDictionary
 
 from restante_agent.errors import AskFailed
+from restante_agent.job.delivery import RunningDelivery
+from restante_agent.job.failures import describe_error, rebuild_error
+from restante_agent.job.steps import MAX_NAME_LENGTH
 from restante_agent.types import RunReport
 from restante_agent.types.outcomes import Reject
-from restante_agent.worker.caught_errors import describe_error, rebuild_error
-from restante_agent.worker.delivery import WorkerDelivery
-from restante_agent.worker.steps import MAX_NAME_LENGTH
 
 Function = Callable[[], Awaitable[Any]]
 
@@ -43,13 +43,13 @@ class _Series:
     unsaved_errors: dict[str, Any] = field(default_factory=dict)
 
 
-_series: WeakKeyDictionary[WorkerDelivery, dict[object, _Series]] = WeakKeyDictionary()
+_series: WeakKeyDictionary[RunningDelivery, dict[object, _Series]] = WeakKeyDictionary()
 _lock = Lock()
 
 
 @asynccontextmanager
 async def start_run(
-    delivery: WorkerDelivery, agent_name: str, approvals: str
+    delivery: RunningDelivery, agent_name: str, approvals: str
 ) -> AsyncIterator[AgentRun]:
     """Count the block as the next run of an agent. `approvals` is the inbox for its questions."""
     step = delivery.interruptions.current_step
@@ -80,7 +80,7 @@ async def start_run(
         series.is_running = False
 
 
-async def refuse(delivery: WorkerDelivery, reason: str) -> NoReturn:
+async def refuse(delivery: RunningDelivery, reason: str) -> NoReturn:
     """Move the event to quarantine, whatever the framework or the handler does with the exception."""
     await delivery.interruptions.interrupt(Reject(f"not_durable: {reason}"), is_async=True)
 
@@ -94,7 +94,7 @@ class AgentRun:
     """
 
     def __init__(
-        self, delivery: WorkerDelivery, prefix: str, approvals: str, unsaved_errors: dict[str, Any]
+        self, delivery: RunningDelivery, prefix: str, approvals: str, unsaved_errors: dict[str, Any]
     ) -> None:
         self.delivery, self.turn = delivery, 0
         self._prefix, self._approvals = prefix, approvals

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-import types
-from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -28,7 +26,7 @@ from restante_agent._internal.checks import (
     hide_private_bases,
     hide_private_parameters,
 )
-from restante_agent._internal.clock import Clock, SystemClock, count_steps
+from restante_agent._internal.clock import Clock, SystemClock
 from restante_agent._internal.event_loops import call_in_task, get_call_soon
 from restante_agent._internal.process_state import identify_process
 from restante_agent._internal.state_directory import (
@@ -39,8 +37,11 @@ from restante_agent._internal.state_directory import (
 from restante_agent.auth.tokens import MissingCredentials
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
+from restante_agent.job.delivery import Delivery
+from restante_agent.job.handler_run import await_in_context
+from restante_agent.job.steps import Job
 from restante_agent.types import Summary
-from restante_agent.worker.delivery import Delivery, WorkerDelivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import (
     GIVE_UP_SECONDS,
@@ -52,7 +53,6 @@ from restante_agent.worker.loop import (
 )
 from restante_agent.worker.signals import stop_at_exit, stop_on_signals
 from restante_agent.worker.state import AsyncCondition, WorkerState
-from restante_agent.worker.steps import Job
 
 ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
 ResultT = TypeVar("ResultT")
@@ -426,30 +426,3 @@ def _call_in_new_context(handler: Callable[[Delivery], object], delivery: Worker
     returned = context.run(handler, delivery)
     is_async = inspect.isawaitable(returned)
     return await_in_context(returned, context, delivery) if is_async else returned
-
-
-@types.coroutine
-def await_in_context(
-    awaitable: Any, context: Context, delivery: WorkerDelivery
-) -> Generator[Any, Any, object]:
-    """Await a handler in `context`. A cancellation that is not its own becomes an error."""
-    steps = awaitable.__await__()
-    resume: Callable[[Any], Any] = steps.send
-    value: Any = None
-    while True:
-        had_lease, suspends = delivery.lease_remaining_ms, count_steps()
-        try:
-            request = context.run(resume, value)
-        except StopIteration as stop:
-            return stop.value
-        except asyncio.CancelledError as error:
-            if (task := asyncio.current_task()) and task.cancelling():
-                raise
-            # Nobody cancelled the handler itself, so this must not end the worker.
-            raise RuntimeError("The handler awaited a task that was cancelled.") from error
-        if had_lease and not delivery.lease_remaining_ms and suspends == count_steps():
-            delivery.has_blocked = True
-        try:
-            resume, value = steps.send, (yield request)
-        except BaseException as error:  # noqa: BLE001 - the handler receives it
-            resume, value = steps.throw, error

@@ -13,7 +13,6 @@ slot may need a lock that the first one holds.
 
 from __future__ import annotations
 
-import inspect
 import math
 import os
 import sqlite3
@@ -27,21 +26,21 @@ from typing import Any, NoReturn, Protocol
 
 from restante_agent import errors
 from restante_agent._internal.checks import (
-    USE_ASYNC_AGENT,
     HandlerDidNotRun,
     check_blocking_function,
-    check_handler_ran,
     check_projects,
     check_seconds,
 )
-from restante_agent._internal.handler_context import HandlerContext, current_handler
+from restante_agent._internal.handler_context import HandlerContext
 from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import identify_process
 from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import AsyncApi
+from restante_agent.job import outcomes
+from restante_agent.job.handler_run import HandlerRun
+from restante_agent.job.steps import Job
 from restante_agent.memory import fetch_consistent_state
-from restante_agent.protocol.tracing import trace_handler
 from restante_agent.resources.base import generate_key
 from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject
@@ -60,7 +59,6 @@ from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import Finished, Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, WorkerState
 from restante_agent.worker.step_saver import StepSaver
-from restante_agent.worker.steps import Job
 from restante_agent.worker.stream import NotificationListener
 
 Recovery = Callable[[errors.CursorGone, State | None], None]
@@ -216,13 +214,9 @@ class Worker:
                 self._settler.release_untried([delivery])
                 return
         completed, delivery.step_store = delivery.completed, self._step_saver
-        try:
-            action = Ack(completed.result) if completed else await self._run_handler(delivery)
-        finally:
-            await delivery.end_steps(is_async=self._runtime.is_async)
-        action = actions.apply_interruption(delivery, action)
+        action = Ack(completed.result) if completed else await self._run_handler(delivery)
         if action := self._update_outage(delivery, start, action):
-            action = action if self._config.send_traces else actions.remove_trace(action)
+            action = action if self._config.send_traces else outcomes.remove_trace(action)
             await self._settler.settle(delivery, action, known=bool(completed))
         else:
             with self._state.changed:
@@ -232,12 +226,12 @@ class Worker:
         self, delivery: WorkerDelivery, start: HandlerStart, action: Action | None
     ) -> Action | None:
         """Let a handler's action begin, extend or end an outage. Return the action to send."""
-        state, ending = self._state, actions.get_ending(action) if action else None
+        state, ending = self._state, outcomes.get_ending(action) if action else None
         with state.changed:
             was_active = state.outage.is_active
             if action and isinstance(ending, Outage):
                 delay = state.outage.record_outage(delivery, start, ending.reason, ending.seconds)
-                action = actions.replace_release(action, Outage(ending.reason, delay))
+                action = outcomes.replace_release(action, Outage(ending.reason, delay))
             else:
                 state.outage.record_result(delivery, start, ending)
             if was_active or state.outage.is_active:
@@ -342,21 +336,19 @@ class Worker:
 
     @contextmanager
     def _enter_handler(self, delivery: WorkerDelivery) -> Iterator[None]:
-        """Tell the clients that are used in the block which event is being handled."""
-        event, waiting = delivery.event, partial(self._waiting, delivery)
-        agent_id = self._client.agent_id
-        context = HandlerContext(event.event_id, waiting, event.project, agent_id, delivery)
-        token = current_handler.set(context)
+        """Count the block as the running handler of a delivery, which a stop can cancel."""
         with self._state.changed:
             self._waits[delivery] = 0
         try:
-            yield
+            with self._runtime.cancel_on_stop(delivery):
+                yield
+                return
+            raise errors.Stopped(str(delivery.stop_reason))
         finally:
             if identify_process() != self._process:
                 _exit_forked_handler(sys.exception())
             with self._state.changed:
                 del self._waits[delivery]
-            current_handler.reset(token)
 
     def _return_to_handlers(self, claim: Claim) -> Claim:
         """Give running handlers their own events, and return the claim without them.
@@ -445,33 +437,18 @@ class Worker:
         """Call the handler and return what to send to the server, or None if the lease is gone."""
         if not delivery.lease_remaining_ms:  # The machine was suspended since the claim.
             delivery.stop(StopReason.LEASE_EXPIRED)
-        if delivery.stop_reason is None:
-            with self._runtime.cancel_on_stop(delivery):
-                try:
-                    with (
-                        self._enter_handler(delivery),
-                        trace_handler(delivery.event) as delivery.traceparent,
-                    ):
-                        try:
-                            with actions.log_caught_outcome(delivery):
-                                result = self._handler(delivery)
-                                if self._runtime.is_async and inspect.isawaitable(result):
-                                    result = await result
-                                elif result is not None:
-                                    check_handler_ran(result, USE_ASYNC_AGENT)
-                        except BaseException as raised:
-                            if (result := actions.find_raised_outcome(raised)) is None:
-                                raise
-                    delivery.check_steps_awaited()
-                    return actions.action_for_result(delivery, result)
-                except HandlerDidNotRun as error:
-                    self._state.fail(error)
-                    return make_untried_release(delivery.event)
-                except BaseException as error:
-                    if actions.is_interruption(error):
-                        raise
-                    return actions.handle_error(delivery, error, self._config.outage_errors)
-        return actions.action_for_stop(delivery)
+        if delivery.stop_reason is not None:
+            return outcomes.action_for_stop(delivery)
+        event, waiting = delivery.event, partial(self._waiting, delivery)
+        agent_id = self._client.agent_id
+        context = HandlerContext(event.event_id, waiting, event.project, agent_id, delivery)
+        is_async, outage_errors = self._runtime.is_async, self._config.outage_errors
+        run = HandlerRun(delivery, context, is_async=is_async, outage_errors=outage_errors)
+        try:
+            return await run.execute(self._handler, awaits=is_async, scope=self._enter_handler)
+        except HandlerDidNotRun as error:
+            self._state.fail(error)
+            return make_untried_release(event)
 
     async def _guard(self, job: Job) -> None:
         """Run a background job, and stop the worker if the job crashes."""

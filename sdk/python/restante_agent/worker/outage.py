@@ -17,13 +17,13 @@ from typing import NamedTuple
 
 from restante_agent._internal.logs import log
 from restante_agent.errors import RestanteError
+from restante_agent.job.outcomes import MAX_WAIT_SECONDS
 from restante_agent.types.outcomes import Ack, AttemptFailed, Ending, Outage, Waiting
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import WorkerDelivery
 
 FIRST_WAIT_SECONDS = 5.0
 MAX_DOUBLED_SECONDS = 300.0
-MIN_WAIT_SECONDS, MAX_WAIT_SECONDS = 1.0, 3600.0
 MAX_REMEMBERED = 1000
 
 

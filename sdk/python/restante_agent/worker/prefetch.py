@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
+from restante_agent.job.outcomes import RELEASE_DELAY_SECONDS
 from restante_agent.types import ClaimedEvent
 from restante_agent.types.outcomes import Release
 from restante_agent.worker.delivery import WorkerDelivery
@@ -20,8 +21,6 @@ HOLD_SECONDS = 0.1
 """How long a claimed event may wait for a handler before it is released."""
 FILL_FRACTION = 0.75
 """A claim fills only this part of `HOLD_SECONDS`, so that small delays release nothing."""
-RELEASE_DELAY_SECONDS = 1e-6
-"""The server's shortest delay. It must end before the next claim, which can end `until_empty`."""
 
 
 class Prefetcher:

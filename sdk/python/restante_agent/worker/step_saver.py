@@ -10,13 +10,13 @@ from restante_agent import errors
 from restante_agent._internal.event_loops import is_in_task
 from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi, run_blocking
+from restante_agent.job.steps import Job, StepStore
 from restante_agent.types import Step, StopReason
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import choose_retry_delay
 from restante_agent.worker.state import WorkerState
 from restante_agent.worker.step_batches import StepBatcher
-from restante_agent.worker.steps import Job, StepStore
 
 
 class StepSaver(StepStore):

@@ -21,11 +21,12 @@ from restante.sources.delivery import DRAFT_TITLE
 from restante.sources.providers import PROVIDERS
 from restante_agent.cli.listen import listen
 from restante_agent.errors import RestanteError
+from restante_agent.job.delivery import Delivery
 from restante_agent.runner.forges import pull_requests
 from restante_agent.runner.forges.forge import FORGES
 from restante_agent.runner.harnesses.review import PullRequestReviewer, Repository
 from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
-from restante_agent.worker.delivery import Delivery, WorkerDelivery
+from restante_agent.worker.delivery import WorkerDelivery
 from tests.end_to_end.acceptance.github_bodies import find_body
 from tests.support.github import serve_github
 from tests.support.programs.unavailable import skip_if_unavailable

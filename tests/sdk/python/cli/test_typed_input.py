@@ -19,12 +19,12 @@ from restante_agent.callbacks import verifier
 from restante_agent.cli.env_file import read_env_file
 from restante_agent.cli.main import main
 from restante_agent.errors import ConfigurationError
+from restante_agent.job.outcomes import make_outage, normalize_release
 from restante_agent.outbox.database import Database
 from restante_agent.resources.base import build_create
 from restante_agent.runner.listener.processes import check_command
 from restante_agent.testing import make_delivery
 from restante_agent.types import RetryPolicy, Settlement
-from restante_agent.worker.actions import _normalize_release, make_outage
 from tests.sdk.python.cli.shell_agent import ShellAgent
 from tests.support.prompt_texts import HIDDEN, ORDINARY
 
@@ -120,9 +120,9 @@ def test_value_that_is_not_seconds_or_a_time_is_named(client: Client) -> None:
 
 
 def test_outcome_waits_for_a_timedelta() -> None:
-    assert _normalize_release(Release(MINUTE)) == Release(60)
+    assert normalize_release(Release(MINUTE)) == Release(60)
     failure = AttemptFailed("busy", "Later.", delay_seconds=MINUTE)
-    assert _normalize_release(failure) == AttemptFailed("busy", "Later.", delay_seconds=60)
+    assert normalize_release(failure) == AttemptFailed("busy", "Later.", delay_seconds=60)
     assert make_outage("down", MINUTE) == Outage("down", 60)
 
 

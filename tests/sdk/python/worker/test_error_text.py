@@ -9,13 +9,13 @@ import subprocess
 import pytest
 
 from restante.inbox.events.error_text import summarize_error
-from restante_agent.worker.actions import MAX_MESSAGE_LENGTH
-from restante_agent.worker.error_text import shorten_error, split_trace
+from restante_agent.job.error_text import shorten_error, split_trace
+from restante_agent.job.outcomes import MAX_MESSAGE_LENGTH
 from tests.support.paths import ROOT
 from tests.support.stack_traces import TRACES, VARIANTS, without_group
 
 CASES = [(vary(trace), summary) for trace, summary in TRACES.values() for vary in VARIANTS.values()]
-JS_MODULE = ROOT / "sdk" / "js" / "lib" / "error_text.js"
+JS_MODULE = ROOT / "sdk" / "js" / "lib" / "job" / "error_text.js"
 
 
 def check_shortened(messages: list[str]) -> None:

@@ -18,7 +18,7 @@ from restante_agent import (
     Release,
 )
 from restante_agent._internal.checks import check_outage_errors
-from restante_agent.worker.actions import find_outage
+from restante_agent.job.outcomes import find_outage
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import HandlerStart, OutageWait
 

@@ -41,6 +41,7 @@ from restante_agent.errors import (
     TurnConflict,
     ValidationFailed,
 )
+from restante_agent.job.outcomes import action_for_error, action_for_result
 from restante_agent.resources.base import Call
 from restante_agent.types import (
     AckResult,
@@ -51,7 +52,6 @@ from restante_agent.types import (
     TurnResult,
 )
 from restante_agent.types.outcomes import Action
-from restante_agent.worker.actions import action_for_error, action_for_result
 from restante_agent.worker.agent import ThreadRuntime
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import CompletedEvent

@@ -16,6 +16,8 @@ from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS, Stopwatch
 from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
+from restante_agent.job.error_text import remove_colors
+from restante_agent.job.outcomes import reject_result
 from restante_agent.runner.listener.environment import list_secret_values
 from restante_agent.runner.listener.processes import (
     NEW_PROCESS_GROUP,
@@ -24,9 +26,7 @@ from restante_agent.runner.listener.processes import (
     start_command,
 )
 from restante_agent.types.outcomes import Ack, Reject
-from restante_agent.worker.actions import reject_result
 from restante_agent.worker.delivery import WorkerDelivery
-from restante_agent.worker.error_text import remove_colors
 
 TIMEOUT_SECONDS = 30 * 60
 """The time limit of a program that has no other."""

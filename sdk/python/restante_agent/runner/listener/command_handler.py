@@ -14,6 +14,7 @@ from restante_agent._internal.handler_context import (
     WAIT_SOCKET_VARIABLE,
 )
 from restante_agent.errors import ConfigurationError
+from restante_agent.job.error_text import split_trace
 from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.runner.listener.processes import check_command
 from restante_agent.runner.listener.wait_socket import WaitSocket, WatchedCommand
@@ -21,7 +22,6 @@ from restante_agent.types import FailureOutcome
 from restante_agent.types.outcomes import Action, AttemptFailed, Outage, Reject, Release
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.delivery import WorkerDelivery
-from restante_agent.worker.error_text import split_trace
 
 EX_UNAVAILABLE, EX_TEMPFAIL = 69, 75
 _RETRY_IN = re.compile(r"Retry in (\d+) seconds\.\s*\Z")

@@ -9,13 +9,13 @@ from threading import Lock
 from restante_agent._internal.logs import log
 from restante_agent._internal.tracebacks import hide_locals
 from restante_agent._json import escape_controls
+from restante_agent.job.error_text import has_stack_trace
 from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.runner.listener.command_handler import CommandHandler
 from restante_agent.runner.listener.processes import check_command, parse_command
 from restante_agent.types import FailureOutcome, RunReport
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
-from restante_agent.worker.error_text import has_stack_trace
 
 DEFAULT_TIMEOUT_SECONDS = 60.0
 

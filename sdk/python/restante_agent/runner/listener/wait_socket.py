@@ -16,7 +16,7 @@ from threading import Thread
 
 from restante_agent._internal.handler_context import HandlerContext, get_handler_context
 from restante_agent._internal.logs import log
-from restante_agent.worker.actions import MAX_REASON_LENGTH
+from restante_agent.job.outcomes import MAX_REASON_LENGTH
 
 MAX_LINE_BYTES = 100
 GREETING_SECONDS = 5.0

@@ -22,13 +22,13 @@ from restante_agent.errors import (
     RestanteError,
     TurnConflict,
 )
+from restante_agent.job.outcomes import action_for_result, reject_result
 from restante_agent.runner.listener.child_process import ChildProcess
 from restante_agent.runner.listener.command_handler import CommandHandler
 from restante_agent.runner.listener.questions import ApprovalInbox
 from restante_agent.runner.listener.record_store import RecordStore, hash_json
 from restante_agent.types import ClaimedEvent, RunReport, SavedAnswer, Settlement
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject, Waiting
-from restante_agent.worker.actions import action_for_result, reject_result
 from restante_agent.worker.delivery import WorkerDelivery
 
 QUESTION_TYPE = "result.confirmation"

@@ -23,18 +23,18 @@ from restante_agent import _json, errors
 from restante_agent._internal.checks import is_async_function
 from restante_agent._internal.event_loops import is_cancelling, is_in_task, wait_until_done
 from restante_agent.client import run_blocking
-from restante_agent.types import Answer, ClaimedEvent, SavedAnswer, Step, StopReason
-from restante_agent.types.outcomes import Action, Waiting
-from restante_agent.types.publishing import QUESTION_TYPE, build_publication
-from restante_agent.worker import questions
-from restante_agent.worker.caught_errors import CaughtErrors
-from restante_agent.worker.interruptions import Interruptions, RunningStep
-from restante_agent.worker.step_results import (
+from restante_agent.job import questions
+from restante_agent.job.failures import CaughtErrors
+from restante_agent.job.interruptions import Interruptions, RunningStep
+from restante_agent.job.step_results import (
     MAX_STEPS,
     ResultFormat,
     describe_refusal,
     describe_step_limit,
 )
+from restante_agent.types import Answer, ClaimedEvent, SavedAnswer, Step, StopReason
+from restante_agent.types.outcomes import Action, Waiting
+from restante_agent.types.publishing import QUESTION_TYPE, build_publication
 
 Job = Callable[[], Coroutine[Any, Any, None]]
 
