@@ -10,8 +10,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import anyio
-
 from restante_agent._internal import checks
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.event_loops import get_call_soon
@@ -45,11 +43,11 @@ from restante_agent.callbacks.verifier import (
     Verifier,
 )
 from restante_agent.client import AsyncClient, Client, run_blocking
-from restante_agent.errors import ConfigurationError, Stopped
+from restante_agent.errors import ConfigurationError
 from restante_agent.job import outcomes
 from restante_agent.job.delivery import Delivery, RunningDelivery
-from restante_agent.job.handler_run import HandlerRun, await_in_context
-from restante_agent.types import ClaimedEvent, StopReason
+from restante_agent.job.handler_run import HandlerRun, await_in_context, cancel_on_stop
+from restante_agent.types import ClaimedEvent
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import AttemptFailed, Outage, Turn, Waiting
 
@@ -217,8 +215,5 @@ class Receiver:
 
 async def _await_until_timeout(result: Awaitable[object], delivery: RunningDelivery) -> object:
     """Await an async handler, and cancel it after its delivery is stopped."""
-    with anyio.CancelScope() as scope:
-        call_soon = get_call_soon()
-        delivery.on_stop(lambda _: call_soon(scope.cancel))
+    with cancel_on_stop(delivery, get_call_soon()):
         return await await_in_context(result, copy_context(), delivery)
-    raise Stopped(StopReason.TIMEOUT)

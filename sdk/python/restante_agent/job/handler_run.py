@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import operator
 import types
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import Context
 from typing import Any
+
+import anyio
 
 from restante_agent import errors
 from restante_agent._internal.checks import USE_ASYNC_AGENT, HandlerDidNotRun, check_handler_ran
@@ -144,6 +147,26 @@ def apply_interruption(delivery: RunningDelivery, action: Action | None) -> Acti
             )
             return make_reject(reason)
     return action_for_error(delivery, cause)
+
+
+@contextmanager
+def cancel_on_stop(
+    delivery: RunningDelivery, schedule: Callable[[Callable[[], None]], object] = operator.call
+) -> Iterator[None]:
+    """Cancel the async block when a delivery is stopped, and then raise `Stopped`.
+
+    `schedule` passes the cancellation to the event loop, if the stop comes from another thread.
+    """
+    with anyio.CancelScope() as scope:
+        delivery.on_stop(lambda _: schedule(scope.cancel))
+        try:
+            yield
+        except asyncio.CancelledError:  # The scope does not recognize the one of `asyncio.gather`.
+            if not scope.cancel_called:
+                raise
+        else:
+            return
+    raise errors.Stopped(str(delivery.stop_reason))
 
 
 @types.coroutine

@@ -38,7 +38,7 @@ from restante_agent.auth.tokens import MissingCredentials
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.job.delivery import Delivery
-from restante_agent.job.handler_run import await_in_context
+from restante_agent.job.handler_run import await_in_context, cancel_on_stop
 from restante_agent.job.steps import Job
 from restante_agent.types import Summary
 from restante_agent.worker.delivery import WorkerDelivery
@@ -411,10 +411,8 @@ class TaskRuntime:
     async def run_io(self, function: Callable[[], None]) -> None:
         await anyio.to_thread.run_sync(function)
 
-    def cancel_on_stop(self, delivery: WorkerDelivery) -> anyio.CancelScope:
-        scope = anyio.CancelScope()
-        delivery.on_stop(lambda _: scope.cancel())
-        return scope
+    def cancel_on_stop(self, delivery: WorkerDelivery) -> AbstractContextManager[None]:
+        return cancel_on_stop(delivery)
 
     def shield(self) -> anyio.CancelScope:
         return anyio.CancelScope(shield=True)

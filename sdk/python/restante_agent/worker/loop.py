@@ -142,7 +142,7 @@ class Runtime(Protocol):
     def cancel_on_stop(
         self, delivery: WorkerDelivery
     ) -> AbstractContextManager[object, bool | None]:
-        """Leave the block early when the delivery is stopped, if the runtime can do that."""
+        """Leave the block with `Stopped` when the delivery is stopped, if the runtime can do that."""
 
     def shield(self) -> AbstractContextManager[object, bool | None]:
         """Protect the block from cancellation."""
@@ -342,8 +342,6 @@ class Worker:
         try:
             with self._runtime.cancel_on_stop(delivery):
                 yield
-                return
-            raise errors.Stopped(str(delivery.stop_reason))
         finally:
             if identify_process() != self._process:
                 _exit_forked_handler(sys.exception())
