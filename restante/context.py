@@ -27,6 +27,9 @@ PROGRESS_BYTES = 4 * 1024
 MAX_STEPS = 1_000
 """The maximum number of steps that an event can save."""
 
+MAX_FAILURE_RECORDS = 5_000
+"""The maximum number of times that an event can save failed calls of its steps."""
+
 MAX_STEP_BYTES = 8 * 1024 * 1024
 """The size of an event's step results, questions and answers together. Only an answer can exceed it."""
 

@@ -44,7 +44,7 @@ from blueprints.api_common.raw_json import RawJson
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.api_common.schemas import Problem, Status
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
-from restante.context import MAX_STEP_BYTES, MAX_STEPS, PROGRESS_BYTES
+from restante.context import MAX_FAILURE_RECORDS, MAX_STEP_BYTES, MAX_STEPS, PROGRESS_BYTES
 from restante.errors import (
     InboxFull,
     InsufficientScope,
@@ -62,7 +62,7 @@ from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events.failures import Failure
 from restante.inbox.events.publication import QUESTION_TYPE
 from restante.inbox.events.runs import RunReport
-from restante.inbox.events.steps import Step
+from restante.inbox.events.steps import MAX_NAME_LENGTH, Step
 from restante.inbox.leasing.ask import ask_and_wait, point_to_ask
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
@@ -108,7 +108,7 @@ Result = Annotated[
     fields.RawValue,
     WithJsonSchema({"description": "Any JSON value, which is stored byte for byte."}),
 ]
-StepName = Annotated[str, Field(min_length=1, max_length=100)]
+StepName = Annotated[str, Field(min_length=1, max_length=MAX_NAME_LENGTH)]
 Progress = Annotated[
     fields.RawObject,
     _max_bytes(PROGRESS_BYTES),
@@ -285,7 +285,11 @@ class RejectRequest(LeaseRequest):
 class FinishedStep(fields.RequestModel):
     """A finished step of the handler. The first result of a name stays, so a repeat is safe."""
 
-    name: StepName = Field(description="The name under which later claims return it.")
+    name: StepName = Field(
+        description="The name under which later claims return it. The SDKs save failed calls as "
+        f"`restante:caught-errors-N`, with N from 1 to {MAX_FAILURE_RECORDS:,}. Those are not steps, "
+        "and count only towards the size limit."
+    )
     result: Result | None = Field(description="Any JSON value, including null.")
 
     def to_step(self) -> Step:

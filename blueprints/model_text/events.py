@@ -19,6 +19,7 @@ from blueprints.model_text.untrusted import Untrusted
 from restante.errors import InsufficientScope, NotFound
 from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events.json_text import embed_json, iter_members
+from restante.inbox.events.steps import read_record_number
 from restante.inbox.reading.background import Background, load_backgrounds
 from restante.inbox.reading.questions import DELETED, find_question_text
 from restante.inbox.reading.receipts import get_receipt_with_cause
@@ -99,7 +100,10 @@ def _describe(
     written |= answers  # They come before the payload, which may be cut.
     # What can change during a lease comes last, so that the part that was read stays the same.
     written |= {"last_error": summarize_error(background.last_error), "payload": payload}
-    written |= {"finished_steps": event.get("steps"), "progress": event["progress"]}
+    written |= {
+        "finished_steps": _omit_failure_records(event.get("steps")),
+        "progress": event["progress"],
+    }
     outcome_notes = [note for part in (report, facts) if (note := part.pop("note", None))]
     is_request = not (outcome_notes or background.cancel_requested)
     outcome_note = " Since then, this event has asked a question of its own. ".join(outcome_notes)
@@ -119,6 +123,12 @@ def _describe(
         "untrusted_content": Untrusted.of(drop_none(written), source=("lease", lease)),
     }
     return Description(drop_empty(fields), is_request, background.age)
+
+
+def _omit_failure_records(steps: orjson.Fragment | None) -> orjson.Fragment | None:
+    members = iter_members(orjson.dumps(steps)) if steps else ()
+    finished = {n: orjson.Fragment(text) for n, _, text in members if not read_record_number(n)}
+    return orjson.Fragment(orjson.dumps(finished)) if finished else None
 
 
 def _describe_questions(

@@ -189,7 +189,7 @@ class EventContent(Model):
 
 
 class EventStep(Model):
-    """A finished step of an event's handler, or a question that it asked (see events/steps.py)."""
+    """A finished step, a failure record or a question of an event's handler (see events/steps.py)."""
 
     __tablename__ = "restante_event_step"
 

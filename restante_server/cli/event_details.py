@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import zip_longest
 from typing import Any
 
 import click
@@ -15,7 +14,8 @@ from restante.accounts.names import display_names
 from restante.accounts.projects import MAX_KEEP_PAYLOAD_SECONDS, load_projects
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id
-from restante.inbox.events.steps import StepRow
+from restante.inbox.events.failed_calls import Call, Cause, FailedCall, RecordReader
+from restante.inbox.events.steps import StepRow, format_results
 from restante.inbox.state.reports import parse_without_result
 from restante.inbox.state.saved_questions import describe_enclosing_steps, extract_result
 from restante.lifecycle import Status
@@ -88,7 +88,7 @@ def explain_missing_payload(session: Session, admin: AdminCaller, event: EventDe
 @click.argument("event_id", type=str.strip)
 @unredacted_option
 def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
-    """Show an event's payload, steps, answers, attempts and run report.
+    """Show an event's payload, steps, failed calls, answers, attempts and run report.
 
     The results of steps and the answers are shortened to one line each. --json prints them whole,
     and `make_delivery` in the SDKs accepts that JSON. The audit log records the read.
@@ -108,7 +108,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
         "payload": content.payload.read() if content.payload else None,
         "result": content.result,
         "progress": content.progress,
-        "steps": content.step_results or b"{}",
+        "steps": format_results(content.saved) or b"{}",
         "answers": content.answers or b"{}",
     }
     click.echo(output.format_json_with(facts, stored))
@@ -140,20 +140,34 @@ def _collect_facts(
         "timeline": event.timeline,
         "run": run,
         "incomplete": incomplete,
-        "step_log": [_build_log_entry(row) for row in content.saved]
-        or [
-            {"kind": "step", "name": name, "at": format_timestamp(at), "generation": generation}
-            for name, at, generation, _ in event.finished_steps
-        ],
+        "step_log": list(_build_log(content.saved)) or list(map(_build_call_entry, event.calls)),
     }
 
 
-def _build_log_entry(row: StepRow) -> dict[str, Any]:
-    entry = {"name": row.name, "at": format_timestamp(row.saved_at), "generation": row.generation}
-    if row.question_id is None:
-        return {"kind": "step", **entry}
-    entry |= {"to": row.addressee, "step": row.asked_in, **describe_enclosing_steps(row)}
-    return {"kind": "question", **entry}
+def _build_log(saved: Sequence[StepRow]) -> Iterator[dict[str, Any]]:
+    reader = RecordReader()
+    for row in saved:
+        entry = _build_entry(row)
+        if row.is_step:
+            yield {"kind": "step", **entry}
+        elif row.question_id:
+            entry |= {"to": row.addressee, "step": row.asked_in, **describe_enclosing_steps(row)}
+            yield {"kind": "question", **entry}
+        elif failed := list(reader.read_new_calls(row)):
+            yield from map(_build_call_entry, failed)
+        else:
+            yield {"kind": "retry", **entry, "name": None, "saved_as": row.name}
+
+
+def _build_call_entry(call: Call) -> dict[str, Any]:
+    if not isinstance(call, FailedCall):
+        return {"kind": "step", **_build_entry(call)}
+    details = {"saved_as": call.saved_as, **call.cause._asdict()}
+    return {"kind": "failure", **_build_entry(call), **details}
+
+
+def _build_entry(item: StepRow | Call) -> dict[str, Any]:
+    return {"name": item.name, "at": format_timestamp(item.saved_at), "generation": item.generation}
 
 
 def _describe(facts: Mapping[str, Any], content: VisibleContent) -> Iterator[str]:
@@ -188,11 +202,18 @@ def _format_timeline_entry(entry: Mapping[str, Any]) -> str:
 
 
 def _describe_steps(log: list[dict[str, Any]], content: VisibleContent) -> list[str]:
-    lines = []
-    for entry, row in zip_longest(log, content.saved):
+    lines, rows = [], (row for row in content.saved if not row.is_failure_record)
+    for entry in log:
+        if entry["kind"] == "retry":
+            lines.append(f"{entry['at']} retry requested")
+            continue
+        kind = "failed call" if entry["kind"] == "failure" else entry["kind"]
         name = "[redacted]" if entry["name"] is None else entry["name"] or "(no name)"
-        line = f"{entry['at']} {entry['kind']} {name}{'' if entry['generation'] else ' (kept)'}"
-        if row is None:
+        line = f"{entry['at']} {kind} {name}{'' if entry['generation'] else ' (kept)'}"
+        if entry["kind"] == "failure":
+            cause = Cause(entry["error"], entry["message"], entry["cancelled"]).describe()
+            lines.append(f"{line}: {' '.join(cause.split())}" if cause else line)
+        elif (row := next(rows, None)) is None:
             lines.append(line)
         elif row.question_id is None:
             lines.append(f"{line}: {_preview(row.result)}")

@@ -102,8 +102,8 @@ def _iter_pages(
 @click.option(
     "--from-step",
     metavar="NAME",
-    help="Keep the steps and answers that were saved before this step. Nothing is kept from the "
-    "first question to a person onward.",
+    help="Keep the steps and answers that were saved before this step or failed call. Nothing is "
+    "kept from the first question to a person onward.",
 )
 def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
     """Send a copy of a completed event to the same agent.

@@ -22,6 +22,7 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused
 from restante.ids import Prefix, decode_id
+from restante.inbox.events.failed_calls import FailedCall
 from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.inbox.reading.event_chain import load_chain
 from restante.inbox.state.cancel import cancel_as_admin
@@ -185,6 +186,8 @@ def _render_event(
         audit([item.event.event_id for item in questions], reason="question preview", once=True)
     else:
         questions = [item._replace(text=None, reply=None) for item in questions]
+    if unredacted and not content and any(isinstance(call, FailedCall) for call in event.calls):
+        audit([event.event_id], reason="failed calls", once=True)
     shows_result = unredacted and event.result_bytes is not None
     keeps_result = shows_result and is_background_request() and "has_result" in request.args
     result = content and content.result

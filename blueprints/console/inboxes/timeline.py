@@ -10,10 +10,12 @@ from itertools import groupby, pairwise
 
 from blueprints.console.common.filters import consumer_label
 from restante.audit.entries import Action
-from restante.inbox.events.steps import KEPT_GENERATION, FinishedStep
+from restante.inbox.events.failed_calls import MAX_LISTED, Call, FailedCall
+from restante.inbox.events.steps import KEPT_GENERATION
 from restante.inbox.publishing.members import COMMAND_ID
 from restante.lifecycle import Status
 from restante.models.audit import AuditEntry
+from restante.models.types import not_null
 from restante.reporting.events.event_detail import EventDetail
 from restante.reporting.events.event_questions import AskedQuestion
 from restante.times import parse_time
@@ -59,7 +61,8 @@ _ENDINGS = {
     Status.EXPIRED: ("expired", "Question expired"),
 }
 MAX_UNFOLDED_STEPS = 30
-"""If an event has more steps, those that follow each other in one claim are folded into one entry."""
+"""With more steps and failed calls, those that follow each other in one claim share one entry."""
+_UNLISTED = "More calls failed. To list all of them, run restante event show."
 QUARANTINE_REASONS = {
     "attempts_exhausted": "max attempts reached",
     "release_loop": "release limit reached",
@@ -77,7 +80,8 @@ class TimelineEntry:
         gap: The time since the previous entry.
         quoted: Untrusted text, such as a reason or an error message.
         name: The untrusted name that the handler gave to a step or a question.
-        repeats: All the entries, if this one stands for several steps or identical entries in a row.
+        call: The step or the failed call that the entry stands for.
+        repeats: All the entries, if this one stands for several calls or identical entries in a row.
 
     """
 
@@ -94,6 +98,7 @@ class TimelineEntry:
     question_id: str | None = None
     recipient_id: str | None = None
     name: str | None = None
+    call: Call | None = None
     step_number: int = 0
     repeats: tuple[TimelineEntry, ...] = ()
 
@@ -126,30 +131,38 @@ def build_timeline(
     gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
     timed = [replace(entry, gap=gap) for entry, gap in zip(entries, gaps, strict=True)]
     collapsed = [_collapse(list(group)) for _, group in groupby(timed, key=_grouping_key)]
-    return _fold_steps(collapsed) if len(event.finished_steps) > MAX_UNFOLDED_STEPS else collapsed
+    return _fold_calls(collapsed) if len(event.calls) > MAX_UNFOLDED_STEPS else collapsed
 
 
-def _fold_steps(entries: Sequence[TimelineEntry]) -> list[TimelineEntry]:
-    """Fold each series of steps. The latest step stays visible, because it shows the progress."""
-    latest = max(entry.step_number for entry in entries)
+def _fold_calls(entries: Sequence[TimelineEntry]) -> list[TimelineEntry]:
+    """Fold each series of calls. The latest step and the latest call stay visible as the progress."""
+    calls = [entry for entry in entries if entry.call]
+    latest = (calls[-1], max(reversed(calls), key=lambda entry: entry.step_number))
     series: list[list[TimelineEntry]] = []
+    follows_call = False
     for entry in entries:
-        continues_claim = 0 < entry.step_number < latest and entry.generation is None
-        if continues_claim and series and series[-1][-1].step_number:
+        can_fold = entry.call is not None and not any(entry is other for other in latest)
+        if can_fold and follows_call and entry.generation is None:
             series[-1].append(entry)
         else:
             series.append([entry])
-    return [
-        replace(
-            first,
-            title=f"Steps {first.step_number} to {others[-1].step_number} {first.title.split(maxsplit=2)[2]}",
-            name=None,
-            repeats=(first, *others),
-        )
-        if others
-        else first
-        for first, *others in series
-    ]
+        follows_call = can_fold
+    return [_fold_series(each) if len(each) > 1 else each[0] for each in series]
+
+
+def _fold_series(series: Sequence[TimelineEntry]) -> TimelineEntry:
+    first, numbers = series[0], [entry.step_number for entry in series if entry.step_number]
+    is_kept, failed = not_null(first.call).generation == KEPT_GENERATION, len(series) - len(numbers)
+    parts = []
+    if numbers:
+        steps = f"Steps {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"Step {numbers[0]}"
+        parts.append(steps if is_kept else f"{steps} finished")
+    if failed:
+        calls = "call" if failed == 1 else "calls"
+        parts.append(f"{failed:,} failed {calls}" if is_kept else f"{failed:,} {calls} failed")
+    title = " and ".join(parts) + (" kept from the original" if is_kept else "")
+    icon = "check" if numbers else "failed"
+    return replace(first, icon=icon, title=title, name=None, quoted=None, repeats=tuple(series))
 
 
 def _build_change_entry(change: AuditEntry) -> TimelineEntry:
@@ -165,7 +178,7 @@ def _build_change_entry(change: AuditEntry) -> TimelineEntry:
 
 def _grouping_key(entry: TimelineEntry) -> object:
     """Return a key that is equal for identical failures or outages, and unique for any other entry."""
-    if entry.icon not in ("failed", "lease", "paused"):
+    if entry.call or entry.icon not in ("failed", "lease", "paused"):
         return id(entry)
     return entry.title, entry.quoted, entry.outcome, entry.reference
 
@@ -205,7 +218,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
-    yield from _build_step_entries(event.finished_steps, event.created_at)
+    yield from _build_call_entries(event.calls, event.created_at)
     yield from _build_history_entries(event)
     if event.status is Status.COMPLETED and event.finished_at is not None:
         person = event.answered_by["email"] if event.answered_by else None
@@ -218,25 +231,26 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="expired", title=f"Expired at {limit}", at=at)
 
 
-def _build_step_entries(
-    steps: Sequence[FinishedStep], created_at: datetime
-) -> Iterator[TimelineEntry]:
-    """Yield an entry for each step. The first step of a claim also names that claim and its worker."""
-    generation = None
-    for number, step in enumerate(steps, start=1):
-        entry = TimelineEntry(
-            icon="check",
-            title=f"Step {number} finished",
-            at=step.finished_at,
-            name=step.name,
-            step_number=number,
-        )
-        if step.generation == KEPT_GENERATION:
-            entry = replace(entry, title=f"Step {number} kept from the original", at=created_at)
-        elif step.generation != generation:
-            generation = step.generation
-            entry = replace(entry, generation=generation, actor=consumer_label(step.consumer))
-        yield entry
+def _build_call_entries(calls: Sequence[Call], created_at: datetime) -> Iterator[TimelineEntry]:
+    """Yield an entry for each call. The first call of a claim also names that claim and its worker."""
+    generation, steps, failures = KEPT_GENERATION, 0, 0
+    for call in calls:
+        is_kept = call.generation == KEPT_GENERATION
+        at = created_at if is_kept else call.saved_at
+        if not isinstance(call, FailedCall):
+            steps += 1
+            title = f"Step {steps} {'kept from the original' if is_kept else 'finished'}"
+            entry = TimelineEntry(icon="check", title=title, at=at, step_number=steps)
+        elif (failures := failures + 1) <= MAX_LISTED:
+            title = "Failed call kept from the original" if is_kept else "Call failed"
+            entry = TimelineEntry(icon="failed", title=title, at=at, quoted=call.cause.describe())
+        else:
+            yield TimelineEntry(icon="failed", title=_UNLISTED, at=at)
+            continue
+        if call.generation != generation:
+            generation = call.generation
+            entry = replace(entry, generation=generation, actor=consumer_label(call.consumer))
+        yield replace(entry, name=call.name, call=call)
 
 
 def _build_history_entries(event: EventDetail) -> Iterator[TimelineEntry]:

@@ -214,7 +214,13 @@ def _render_form(session: Session, form: EventForm) -> Response:
     return render_form(
         "console/onboarding/send_event.html",
         form=form,
-        steps=[(quote(name), escape_invisible(name)) for name in choices.names],
+        steps=[
+            (
+                quote(name),
+                escape_invisible(name) + (" (failed call)" if name in choices.failed else ""),
+            )
+            for name in choices.names
+        ],
         steps_warning=choices.warning,
         agents=agents,
         agent=agent,

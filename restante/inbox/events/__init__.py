@@ -5,6 +5,6 @@
   in the queue, lease and timer tables.
 - As JSON: `envelope`, and `page_size` for the size of a response.
 - After a failure: `failures`, `error_text`, `error_masks`, `regrouping`, `retries` and `lapses`.
-- Other records about it: `timeline`, `runs`, `steps`, `answered_by` and `kept_payloads`.
-  `archive_pruning` finally deletes an event with all its records.
+- Other records about it: `timeline`, `runs`, `steps`, `failed_calls`, `answered_by` and
+  `kept_payloads`. `archive_pruning` finally deletes an event with all its records.
 """

@@ -3,22 +3,26 @@
 Each is a row of `event_step`, which the event's sender never sees. The event's own row counts them,
 so saving one reads none of the others. `state.saved_questions` writes the rows of questions.
 
+The SDKs save the calls that did not return in the same way, under names of their own. Such a row is a
+failure record, which `failed_calls` reads. It is not a step, so it is neither counted nor progress.
+
 Results last as long as the event's payload (see `drop_results`). Names and times stay until the
 event leaves the archive.
 """
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import bindparam, case, func, select
 from sqlalchemy.orm import Session
 
-from restante.context import MAX_STEP_BYTES, MAX_STEPS
+from restante.context import MAX_FAILURE_RECORDS, MAX_STEP_BYTES, MAX_STEPS
 from restante.errors import PayloadTooLarge, RestanteError, ValidationFailed
 from restante.inbox.events.page_size import fit_page
 from restante.inbox.events.publication import hash_key
@@ -28,15 +32,35 @@ from restante.storage.statements import BulkInsert, BulkUpdate, CompiledStatemen
 
 KEPT_GENERATION = 0
 """The `generation` of a row that a resent event has kept from its original."""
+MAX_NAME_LENGTH = 100
 _ROW_BYTES = 200
 """The allowance for a row's name and its other small values."""
+_EARLIEST = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
+_RECORD_PREFIX = "restante:caught-errors-"
+_RECORD_NAME = re.compile(f"{_RECORD_PREFIX}([1-9][0-9]*)")
+
+
+def read_record_number(name: str) -> int:
+    """Return the number in the name of a failure record, or 0 for the name of a step."""
+    match = _RECORD_NAME.fullmatch(name)
+    return int(match[1]) if match else 0
 
 
 class Step(NamedTuple):
-    """A step to save. `result` is the text of any JSON value."""
+    """A step or a failure record to save. `result` is the text of any JSON value."""
 
     name: str
     result: bytes
+
+    @property
+    def is_progress(self) -> bool:
+        """Whether this is a finished step, and not a failure record."""
+        return not read_record_number(self.name)
+
+    @property
+    def size(self) -> int:
+        """The bytes that it counts for. `estimate_size` has no allowance for a record's name."""
+        return len(self.result) + (0 if self.is_progress else len(f'"{self.name}":,'))
 
 
 class StepRow(NamedTuple):
@@ -57,6 +81,14 @@ class StepRow(NamedTuple):
     result: bytes | None = None
     enclosing_steps: bytes | None = None
 
+    @property
+    def is_step(self) -> bool:
+        return self.question_id is None and not read_record_number(self.name)
+
+    @property
+    def is_failure_record(self) -> bool:
+        return self.question_id is None and not self.is_step
+
 
 class FinishedStep(NamedTuple):
     """A saved step without its result, with the claim that saved it. The time is in UTC.
@@ -65,13 +97,13 @@ class FinishedStep(NamedTuple):
     """
 
     name: str | None
-    finished_at: datetime
+    saved_at: datetime
     generation: int
     consumer: str | None
 
 
 def has_rows(event: EventRow) -> bool:
-    """Return whether an event in an inbox has a step or a question, of its own or kept."""
+    """Return whether an event in an inbox has any row, of its own or kept."""
     return event.steps > 0 or event.step_bytes > 0 or event.question_id is not None
 
 
@@ -81,22 +113,30 @@ def estimate_size(event: EventRow) -> int:
     return copies * event.step_bytes + (event.steps + event.asks) * _ROW_BYTES
 
 
-def is_saved(session: Session, event: EventRow, name: str) -> bool:
-    """Return whether a locked event has a step of this name."""
-    key = {"event": event.event_id, "name": _hash_name(name)}
-    return event.steps > 0 and _FIND.first(session, key) is not None
+def is_saved(session: Session, event: EventRow, step: Step) -> bool:
+    """Return whether a locked event already has a step or a failure record of this one's name."""
+    key = {"event": event.event_id, "name": _hash_name(step.name)}
+    may_exist = event.steps > 0 if step.is_progress else has_rows(event)
+    return may_exist and _FIND.first(session, key) is not None
 
 
 def find_limit_error(event: EventRow, step: Step) -> RestanteError | None:
-    """Return the error for a new step that exceeds a limit, or None."""
-    if event.steps >= MAX_STEPS:
+    """Return the error for a new step or failure record that exceeds a limit, or None."""
+    if (number := read_record_number(step.name)) > MAX_FAILURE_RECORDS:
+        return ValidationFailed.at(
+            "/step/name",
+            f"names record {number} of failed calls, but an event can have {MAX_FAILURE_RECORDS}. "
+            "The record was not saved. Catch errors inside the step's function, or split the work "
+            "into several events.",
+        )
+    if not number and event.steps >= MAX_STEPS:
         return ValidationFailed.at(
             "/step/name",
             f"names a new step, but the event already has the maximum of {MAX_STEPS}. The step was "
             "not saved. Do more work in each step, or split the work into several events.",
         )
-    subject = f"The result of the step {step.name!r}"
-    return find_size_error(subject, len(step.result), event.step_bytes, "/step/result")
+    subject = "The record of failed calls" if number else f"The result of the step {step.name!r}"
+    return find_size_error(subject, step.size, event.step_bytes, "/step/result")
 
 
 def find_size_error(subject: str, size: int, used: int, pointer: str) -> PayloadTooLarge | None:
@@ -113,32 +153,42 @@ def find_size_error(subject: str, size: int, used: int, pointer: str) -> Payload
 
 
 def save_steps(session: Session, steps: Sequence[tuple[EventRow, Step]], now: datetime) -> None:
-    """Add one new step to each of these claimed events. Use `transitions.record_steps`."""
+    """Add one new row to each of these claimed events. Use `transitions.record_steps`."""
     new_rows = [
         StepRow(
             event.event_id,
-            _hash_name(name),
-            name,
-            event.steps + 1,
-            len(result),
+            _hash_name(step.name),
+            step.name,
+            event.steps + step.is_progress,
+            step.size,
             now,
             event.claim_generation,
             event.consumer,
-            result=result,
+            result=step.result,
         )
-        for event, (name, result) in steps
+        for event, step in steps
     ]
     _INSERT.defer(session, new_rows)
 
 
-def copy_rows(session: Session, event_id: bytes, kept: Sequence[StepRow]) -> None:
-    """Give a new event the first rows of another. Use `transitions.record_kept_steps`."""
+def copy_rows(session: Session, event_id: bytes, kept: Sequence[StepRow]) -> list[StepRow]:
+    """Give a new event the first rows of another. Use `transitions.record_kept_steps`.
+
+    The copies get new numbers and sizes, because older rows count a failure record as a step.
+    """
     own: dict[str, Any] = {"event_id": event_id, "generation": KEPT_GENERATION, "consumer": None}
-    _INSERT.defer(session, [row._replace(**own) for row in kept])
+    copies, number, saved_at = [], 0, _EARLIEST
+    for row in kept:
+        number += row.is_step
+        saved_at = max(row.saved_at, saved_at + timedelta(microseconds=1))  # See `_get_position`.
+        size = Step(row.name, row.result or b"").size if row.is_failure_record else row.size
+        copies.append(row._replace(**own, number=number, size=size, saved_at=saved_at))
+    _INSERT.defer(session, copies)
+    return copies
 
 
 def load_rows(session: Session, event_ids: Collection[bytes]) -> dict[bytes, list[StepRow]]:
-    """Return each event's steps and questions, oldest first. Without ids, this sends no statement."""
+    """Return each event's rows, oldest first. Without ids, this sends no statement."""
     found = _LOAD.rows(session, {"events": sorted(event_ids)}) if event_ids else ()
     by_event: dict[bytes, list[StepRow]] = defaultdict(list)
     for row in sorted(found, key=_get_position):
@@ -146,12 +196,19 @@ def load_rows(session: Session, event_ids: Collection[bytes]) -> dict[bytes, lis
     return by_event
 
 
-def _get_position(row: StepRow) -> tuple[int, bool, int, datetime]:
-    return row.number, bool(row.question_id), row.generation, row.saved_at
+def _get_position(row: StepRow) -> tuple[int, bool, int, datetime, bool, int]:
+    """Return a key for the order of saving.
+
+    A step's number is shared by the rows up to the next step. Those are ordered by their claims, each
+    of which ends with at most one question. Kept rows have no claim, so their times decide.
+    """
+    kept_at = row.saved_at if row.generation == KEPT_GENERATION else _EARLIEST
+    is_question, record = row.question_id is not None, read_record_number(row.name)
+    return row.number, not row.is_step, row.generation, kept_at, is_question, record
 
 
 def format_results(saved: Iterable[StepRow]) -> bytes | None:
-    """Return the results of steps as a JSON object by name, or None if there are none."""
+    """Return the results of steps and failure records as a JSON object by name, or None."""
     results = {
         row.name: orjson.Fragment(row.result)
         for row in saved
@@ -160,19 +217,23 @@ def format_results(saved: Iterable[StepRow]) -> bytes | None:
     return orjson.dumps(results) if results else None
 
 
-def load_log(session: Session, event_id: bytes) -> list[FinishedStep]:
-    """Return an event's steps without their results, in the order in which they were saved."""
-    query = select(EventStep.name, EventStep.saved_at, EventStep.generation, EventStep.consumer)
-    query = query.filter_by(event_id=event_id, question_id=None).order_by(EventStep.number)
-    return [FinishedStep(*row) for row in session.execute(query)]
+def load_log(session: Session, event_id: bytes) -> list[StepRow]:
+    """Return an event's steps without their results, and its failure records, oldest first."""
+    found = session.execute(_LOAD_LOG.filter_by(event_id=event_id, question_id=None))
+    return sorted((StepRow(**row) for row in found.mappings()), key=_get_position)
 
 
 def has_progress_since(session: Session, event_id: bytes, generation: int) -> bool:
     """Return whether a later claim has saved a step, or has asked a question that has ended."""
     has_ended = EventStep.question_id.is_(None) | EventStep.result.is_not(None)
-    query = select(EventStep.number).filter_by(event_id=event_id)
-    query = query.where(EventStep.generation > generation, has_ended)
-    return session.scalar(query.limit(1)) is not None
+    query = select(EventStep.name, EventStep.question_id).filter_by(event_id=event_id)
+    later = session.execute(query.where(EventStep.generation > generation, has_ended)).all()
+    return any(question_id or not read_record_number(name) for name, question_id in later)
+
+
+def find_saved_generation(saved: Iterable[StepRow]) -> int | None:
+    """Return the claim that last saved a step or asked a question, or None."""
+    return max((row.generation for row in saved if not row.is_failure_record), default=None)
 
 
 def drop_results(session: Session, event_ids: Collection[bytes]) -> None:
@@ -202,6 +263,10 @@ _FIND = CompiledStatement(
 )
 _LOAD = CompiledStatement(
     select(*EventStep.__table__.c[StepRow._fields]).where(_IS_LISTED), StepRow
+)
+_LOAD_LOG = select(
+    *EventStep.__table__.c[StepRow._fields[: StepRow._fields.index("question")]],
+    case((EventStep.name.startswith(_RECORD_PREFIX), EventStep.result)).label("result"),
 )
 _NOT_KEPT = CompiledStatement(
     select(EventStep.event_id, EventStep.name_hash)

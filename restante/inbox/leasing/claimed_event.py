@@ -72,7 +72,7 @@ def serialize_claimed_event(
         fields["ordering_gap"] = row.ordering_gap
     if saved:
         earlier_work = {
-            "saved_generation": max(item.generation for item in saved),
+            "saved_generation": steps.find_saved_generation(saved),
             "steps": embed_json(steps.format_results(saved)),
             "answers": saved_questions.describe_named(row, saved) or None,
             "answer": saved_questions.describe_latest(row, saved),

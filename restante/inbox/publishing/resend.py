@@ -3,13 +3,15 @@
 The copy gets the first rows of the original's `event_step`, in the order in which they were saved.
 It therefore starts in a state that the original has been in, as after a crash, whichever steps were
 nested or ran in parallel. The rows end early at the first question whose answer cannot be kept.
+Failure records are kept too, so a kept fallback is not followed by the call that it replaced.
 
 The run report stays with the original, so no cost is counted twice.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from sqlalchemy import select
@@ -22,6 +24,7 @@ from restante.errors import Overloaded, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.events import kept_payloads, lookup, steps, timeline
 from restante.inbox.events.answered_by import load_answers
+from restante.inbox.events.failed_calls import MAX_LISTED, RecordReader, parse_record
 from restante.inbox.events.lookup import StoredRow
 from restante.inbox.events.publication import Published
 from restante.inbox.events.steps import StepRow
@@ -32,9 +35,6 @@ from restante.lifecycle import Status
 from restante.models.accounts import Client
 from restante.permissions.roles import Permission
 
-_SDK_PREFIX = "restante:caught-errors-"
-"""The SDKs save such steps for themselves. They are kept like others, but not offered or counted."""
-
 
 class KeptWork(NamedTuple):
     """The rows that a copy starts with. `warning` says why they end before the chosen step."""
@@ -44,7 +44,7 @@ class KeptWork(NamedTuple):
 
     @property
     def step_names(self) -> list[str]:
-        return [row.name for row in self.rows if _is_handler_step(row)]
+        return [row.name for row in self.rows if row.is_step]
 
     @property
     def answer_names(self) -> list[str]:
@@ -59,9 +59,13 @@ class KeptWork(NamedTuple):
 
 
 class StepChoices(NamedTuple):
-    """The steps that a copy can start from, and the warning that applies to the later ones."""
+    """The steps that a copy can start from, and the warning that applies to the later ones.
+
+    `failed` has those of the names that have only failed calls.
+    """
 
     names: Sequence[str] = ()
+    failed: Collection[str] = ()
     warning: str | None = None
 
 
@@ -71,9 +75,10 @@ def list_step_choices(session: Session, admin: AdminCaller, event_id: str) -> St
     if kept_payloads.load_kept_payload(session, original.event_id) is None:
         return StepChoices()
     saved = steps.load_rows(session, [original.event_id])[original.event_id]
-    if not (names := KeptWork(saved).step_names):
+    if not (starts := _locate_starts(saved)):
         return StepChoices()
-    return StepChoices(names, _cut(session, saved, _get_step_index(saved, names[-1])).warning)
+    warning = _cut(session, saved, max(starts.values())).warning
+    return _list_choices(saved, starts)._replace(warning=warning)
 
 
 def resend_from_step(
@@ -151,12 +156,30 @@ def _check_same_work(
         raise _refuse(f"needs the original {changed}. Undo that change, or run all steps.")
 
 
+def _locate_starts(saved: Sequence[StepRow]) -> dict[str, int]:
+    """Return the row at which each step starts: its result, or else its first failure record."""
+    reader, mentioned, failed = RecordReader(), dict[str, int](), dict[str, int]()
+    for index, row in enumerate(saved):
+        if row.is_failure_record:
+            for name in parse_record(row):
+                mentioned.setdefault(name, index)
+            failed |= {c.name: mentioned[c.name] for c in reader.read_new_calls(row) if c.name}
+    starts = failed | {row.name: index for index, row in enumerate(saved) if row.is_step}
+    return dict(sorted(starts.items(), key=itemgetter(1)))
+
+
+def _list_choices(saved: Sequence[StepRow], starts: Mapping[str, int]) -> StepChoices:
+    failed = [name for name, index in starts.items() if not saved[index].is_step]
+    listed = set(failed[:MAX_LISTED])
+    names = [name for name, index in starts.items() if saved[index].is_step or name in listed]
+    return StepChoices(names, listed)
+
+
 def _get_step_index(saved: Sequence[StepRow], from_step: str) -> int:
-    positions = {row.name: index for index, row in enumerate(saved) if _is_handler_step(row)}
-    if not positions:
+    if not (starts := _locate_starts(saved)):
         raise _refuse("is not possible, because the event has saved no steps. Send it without one.")
-    if (end := positions.get(from_step)) is None:
-        names = ", ".join(map(repr, positions))
+    if (end := starts.get(from_step)) is None:
+        names = ", ".join(map(repr, _list_choices(saved, starts).names))
         raise _refuse(
             f"is {from_step[:100]!r}, but the event has no such step. Use one of: {names}."
         )
@@ -211,10 +234,6 @@ def _keep_asked_of_agents(session: Session, question_ids: Collection[bytes]) -> 
     )
     agent_ids, answers = set(session.scalars(query)), load_answers(session, list(found))
     return {id_ for id_, event in found.items() if event.recipient_id in agent_ids} - answers.keys()
-
-
-def _is_handler_step(row: StepRow) -> bool:
-    return row.question_id is None and not row.name.startswith(_SDK_PREFIX)
 
 
 def _refuse(detail: str) -> ValidationFailed:

@@ -245,13 +245,13 @@ def return_attempt(session: Session, row: LockedEvent, *, was_forgiven: bool) ->
 def record_steps(
     session: Session, new_steps: Sequence[tuple[EventRow, steps.Step]], now: datetime
 ) -> None:
-    """Save one new step for each of these claimed and locked events, and forgive their failures."""
+    """Save one new row for each of these claimed and locked events. A step forgives their failures."""
     steps.save_steps(session, new_steps, now)
     values = []
     for row, step in new_steps:
-        after = lifecycle.forgive_failures(row)
-        counts = (after.attempts, after.forgiven_attempts, after.releases, len(step.result))
-        values.append((rows.primary_key(row), counts))
+        after = lifecycle.forgive_failures(row) if step.is_progress else row
+        counts = (after.attempts, after.forgiven_attempts, after.releases)
+        values.append((rows.primary_key(row), (*counts, int(step.is_progress), step.size)))
     _COUNT_STEP.defer(session, values)
 
 
@@ -259,9 +259,10 @@ def record_kept_steps(
     session: Session, key: tuple[bytes, int], event_id: bytes, kept: Sequence[steps.StepRow]
 ) -> None:
     """Give an event that this transaction has appended the first steps and answers of another."""
-    steps.copy_rows(session, event_id, kept)
-    asks = sum(row.question_id is not None for row in kept)
-    _COUNT_KEPT.defer(session, [(key, (len(kept) - asks, asks, sum(row.size for row in kept)))])
+    copies = steps.copy_rows(session, event_id, kept)
+    step_count = sum(row.is_step for row in copies)
+    asks = sum(row.question_id is not None for row in copies)
+    _COUNT_KEPT.defer(session, [(key, (step_count, asks, sum(row.size for row in copies)))])
 
 
 def request_cancel(
@@ -797,9 +798,9 @@ _COUNT_STEP = BulkUpdate(
     "attempts",
     "forgiven_attempts",
     "releases",
-    inputs=("added",),
-    steps=InboxEvent.steps + 1,
-    step_bytes=InboxEvent.step_bytes + bindparam("added"),
+    inputs=("added_steps", "added_bytes"),
+    steps=InboxEvent.steps + bindparam("added_steps"),
+    step_bytes=InboxEvent.step_bytes + bindparam("added_bytes"),
 )
 _REQUEST_CANCEL = BulkUpdate(InboxEvent, cancel_requested=True)
 _CANCEL_SCHEDULED = BulkUpdate(

@@ -21,7 +21,7 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.events import failures, kept_payloads, lookup, steps, timeline
+from restante.inbox.events import failed_calls, failures, kept_payloads, lookup, steps, timeline
 from restante.inbox.events.answered_by import AnsweredBy, load_answered_by
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, RowWithResult, StoredRow
 from restante.inbox.publishing.follow_ups import get_conversation_id
@@ -61,7 +61,8 @@ class EventDetail(EventSummary):
         assigned: The event belongs to an assignment.
         conversation_id: The `correlation_id` of the conversation page that shows the event.
         timeline: The event's history, as the API represents it.
-        finished_steps: The handler's saved steps, oldest first. Any redaction rule withholds the names.
+        calls: The handler's saved steps and failed calls, oldest first. Any redaction rule withholds
+            their names and errors.
         question_names: The names of its questions by public id, unless a redaction rule applies.
     """
 
@@ -94,8 +95,12 @@ class EventDetail(EventSummary):
     answered_by: AnsweredBy | None
     conversation_id: str
     timeline: list[dict[str, Any]]
-    finished_steps: list[steps.FinishedStep]
+    calls: list[failed_calls.Call]
     question_names: Mapping[str, str]
+
+    @property
+    def finished_steps(self) -> list[steps.FinishedStep]:
+        return [call for call in self.calls if isinstance(call, steps.FinishedStep)]
 
 
 def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventDetail:
@@ -113,10 +118,11 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
     entries = timeline.load_timeline(session, found.event_id)
     referring = [entry for entry in entries if "reference" in entry]
     may_have_steps = steps.has_rows(row) or found.table == "archived_event"
-    finished_steps = steps.load_log(session, found.event_id) if may_have_steps else []
+    log = steps.load_log(session, found.event_id) if may_have_steps else []
+    calls = failed_calls.list_calls(log, with_failures=payload is not None)
     question_names = saved_questions.load_names(session, found.event_id) if may_have_steps else {}
-    if (referring or finished_steps or question_names) and load_redacted_paths(session, admin):
-        finished_steps, question_names = [step._replace(name=None) for step in finished_steps], {}
+    if (referring or calls or question_names) and load_redacted_paths(session, admin):
+        calls, question_names = list(map(failed_calls.redact_call, calls)), {}
         for entry in referring:
             entry["reference"] = "[redacted]"
     outcome = select(failures.OVERALL_OUTCOME).where(EventFailure.event_id == found.event_id)
@@ -151,7 +157,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
         assigned=row.is_assignment,
         answered_by=load_answered_by(session, found.event_id),
         timeline=entries,
-        finished_steps=finished_steps,
+        calls=calls,
         question_names=question_names,
     )
 
@@ -166,7 +172,7 @@ class VisibleContent:
         trace: The stack trace of the last error. Only `read_content` sets it.
         step_results: A JSON object of the results of steps by name. Only `read_content` sets it.
         answers: The same for the answers to questions that have a name.
-        saved: The rows of those steps and of all questions, oldest first.
+        saved: The rows of those steps, of failure records and of all questions, oldest first.
     """
 
     payload: RedactedJson | None
@@ -202,7 +208,7 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
     return replace(
         content,
         trace=trace,
-        step_results=steps.format_results(saved),
+        step_results=steps.format_results(row for row in saved if row.is_step),
         answers=orjson.dumps(answers) if answers else None,
         saved=saved,
     )

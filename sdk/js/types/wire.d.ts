@@ -479,7 +479,10 @@ export interface EventDetail extends Event {
 
 /** A finished step of the handler. The first result of a name stays, so a repeat is safe. */
 export interface FinishedStep {
-  /** The name under which later claims return it. */
+  /**
+   * The name under which later claims return it. The SDKs save failed calls as `restante:caught-errors-N`, with N
+   * from 1 to 5,000. Those are not steps, and count only towards the size limit.
+   */
   name: string;
   /** Any JSON value, including null. */
   result: any | null;

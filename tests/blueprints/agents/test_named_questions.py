@@ -9,6 +9,7 @@ from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.asks import QUESTION, WHY, ask, build_ask, redrive, start
 from tests.blueprints.support.events import settle, settle_next, try_settle
+from tests.blueprints.support.failed_calls import build_record
 from tests.blueprints.support.problems import pointers
 from tests.support.databases.markers import find_marker
 from tests.support.world import verbs
@@ -112,13 +113,15 @@ def test_redrive_marks_only_an_outcome_that_is_not_final(
     assert [answer["redriven"] for answer in answers.values()] == [False, not has_later_step]
 
 
-@pytest.mark.parametrize("state", ["quarantined", "claimed", "has a later step"])
+@pytest.mark.parametrize("state", ["quarantined", "claimed", "has a later step", "failed later"])
 def test_redriven_question_replaces_only_an_outcome_that_nothing_depends_on(
     world, admin, alice, bob, ci, state
 ):
     question_id, event = fail_question(alice, bob, start(ci, alice), "a")
     if state == "has a later step":
         save(alice, event, "fallback")
+    if state == "failed later":
+        save(alice, event, **build_record(1))
     if state != "claimed":
         settle(alice, event, "reject")
     redrive(world, admin, question_id)
@@ -126,7 +129,8 @@ def test_redriven_question_replaces_only_an_outcome_that_nothing_depends_on(
     if state == "claimed":
         settle(alice, event, "reject")
     redrive(world, admin, event["event_id"])
-    assert read_results(alice.claim()[0]) == {"a": "late" if state == "quarantined" else None}
+    is_final = state in ("claimed", "has a later step")
+    assert read_results(alice.claim()[0]) == {"a": None if is_final else "late"}
 
 
 def test_event_does_not_wait_again_for_a_final_outcome(world, admin, alice, bob, ci):

@@ -12,6 +12,7 @@ from restante.models.inbox import KeptPayload
 from tests.blueprints.support.asks import ask, run_timers, start
 from tests.blueprints.support.erasure import change_project
 from tests.blueprints.support.events import settle, settle_next
+from tests.blueprints.support.failed_calls import build_record
 from tests.blueprints.support.people import Person
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.world import Caller, World, verbs
@@ -50,6 +51,10 @@ class Jobs:
         for name in names:
             step = {"name": name, "result": f"{name}!" if result is None else result}
             settle(self.writer, self.claimed, "renew", step=step, **fields)
+
+    def fail(self, number: int, **calls: list[Any]) -> None:
+        """Save the entries of failed calls, by the names of their steps."""
+        settle(self.writer, self.claimed, "renew", step=build_record(number, calls))
 
     def ask_agent(self, name: str | None, *, expires: bool = False, **fields: Any) -> str:
         fields |= {"expires_in_seconds": 5} | ({"name": name} if name else {})

@@ -12,8 +12,6 @@ from tests.blueprints.support.events import try_settle
 from tests.blueprints.support.past_jobs import Jobs
 from tests.restante_server.cli.runner import ServerCli
 
-CAUGHT = "restante:caught-errors-1"
-
 
 def test_copy_without_a_step_repeats_everything(cli: ServerCli, jobs: Jobs) -> None:
     fields = {"title": "Ticket 7", "correlation_id": "c", "ordering_key": "k", "type": "ticket"}
@@ -108,17 +106,6 @@ def test_question_inside_a_nested_step_is_asked_again(cli: ServerCli, jobs: Jobs
     assert jobs.claim_saved() == ([], [])
     cli.json("event resend --from-step send", original)
     assert jobs.claim()["answers"]["facts"]["enclosing_steps"] == ["outer", "inner"]
-
-
-def test_caught_errors_are_kept_but_cannot_be_chosen(cli: ServerCli, jobs: Jobs) -> None:
-    original = jobs.start()
-    jobs.step(CAUGHT)
-    jobs.ask_agent("help")
-    jobs.step("fallback")
-    jobs.finish()
-    assert cli.error(f"event resend --from-step {CAUGHT}", original).endswith(": 'fallback'.")
-    assert cli.json("event resend --from-step fallback", original)["kept_steps"] == []
-    assert jobs.claim_saved() == ([CAUGHT], ["help"])
 
 
 def test_refused_request_sends_nothing(cli: ServerCli, jobs: Jobs) -> None:

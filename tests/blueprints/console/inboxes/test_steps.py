@@ -12,6 +12,7 @@ from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.console.support.payloads import IBAN, open_payload, set_redacted_paths
 from tests.blueprints.support.erasure import change_project, erase
 from tests.blueprints.support.events import settle
+from tests.blueprints.support.failed_calls import PREFIX, TIMEOUT, build_error, build_record
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.world import Caller, World
@@ -137,3 +138,72 @@ def test_results_that_the_page_cuts_off_can_be_downloaded(
     assert actions(world).count(("payload.read", "done")) == 2
     set_redacted_paths(world, "/n")
     assert browser.post(path, {"csrf": browser.token()}).status_code == 404
+
+
+def test_timeline_lists_failed_calls_but_does_not_count_them(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    error = build_error("<i>No stock.</i>")
+    settle(alice, event, "renew", step=build_record(1, {"ship": [error], "mail": [error]}))
+    settle(alice, event, "renew", step=build_record(2, {"ship": [error, TIMEOUT], "mail": []}))
+    settle(alice, event, "renew", step={"name": "refund", "result": 1})
+    settle(alice, event, "reject")
+    browser = signed_in(world)
+    assert read_timeline(browser, event)[3:7] == [
+        "Call failed: mail StockError: <i>No stock.</i>",
+        "Call failed: ship StockError: <i>No stock.</i>",
+        "Call failed: ship It timed out or was cancelled.",
+        "Step 2 finished: refund",
+    ]
+    assert "keeps the 2 finished steps" in browser.page.text
+    assert "Results of steps" in browser.page.text
+    assert PREFIX not in browser.page.text
+
+
+def test_redaction_hides_the_name_and_the_error_of_a_failed_call(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    settle(alice, event, "renew", step=build_record(1))
+    set_redacted_paths(world, "/iban")
+    browser = signed_in(world, role=Role.OPERATOR)
+    assert read_timeline(browser, event)[3] == "Call failed"
+    assert ("payload.read", "done") not in actions(world)
+
+
+def test_reading_failed_calls_is_audited_once(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    settle(alice, event, "renew", step=build_record(1))
+    browser = signed_in(world)
+    for _ in range(2):
+        read_timeline(browser, event)
+    assert actions(world).count(("payload.read", "done")) == 1
+
+
+def test_failed_calls_end_with_the_payload(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    world.keep_no_payloads()
+    settle(alice, event, "renew", step=build_record(1))
+    settle(alice, event, "ack")
+    assert read_timeline(signed_in(world), event)[3:] == ["Completed"]
+
+
+def test_many_failed_calls_are_folded_with_the_steps_between_them(
+    world: World, alice: Caller, event: dict[str, Any]
+) -> None:
+    for number in range(1, 4):
+        settle(alice, event, "renew", step=build_record(number, {str(number): [TIMEOUT] * 260}))
+        if number < 3:
+            settle(alice, event, "renew", step={"name": f"fallback {number}", "result": 1})
+    browser = signed_in(world)
+    first, step, later, last, _ = read_timeline(browser, event)[2:]
+    assert first.startswith("Steps 1 to 2 finished and 520 calls failed")
+    assert step == "Step 3 finished: fallback 2"
+    assert (later[:16], last[:14]) == ("259 calls failed", "Call failed: 3")
+    settle(alice, event, "renew", step=build_record(4, {"4": [TIMEOUT] * 5000}))
+    settle(alice, event, "renew", step={"name": "end", "result": 1})
+    folded, rest, step, _ = read_timeline(browser, event)[2:]
+    assert folded.startswith("Steps 1 to 3 finished and 1,000 calls failed")
+    assert "restante event show" in rest
+    assert step == "Step 4 finished: end"

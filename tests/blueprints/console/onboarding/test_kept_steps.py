@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.console.support.browser import Browser, audit_entries
+from tests.blueprints.support.failed_calls import PREFIX, build_error
 from tests.blueprints.support.past_jobs import Jobs
 from tests.support.world import World, verbs
 
@@ -38,6 +39,19 @@ def test_copy_keeps_steps_once_and_says_what_it_kept(admin: Browser, jobs: Jobs)
     assert entries[1] == "Step 1 kept from the original: read"
     assert audit_entries(jobs.world)[-1].reason.endswith("Kept 3 steps and 1 answer.")
     assert jobs.claim_saved() == (["read", "outline", "draft"], ["facts"])
+
+
+def test_failed_call_can_be_chosen_and_is_marked(admin: Browser, jobs: Jobs) -> None:
+    event_id = jobs.start()
+    jobs.fail(1, ship=[build_error()])
+    jobs.fail(2, mail=[build_error()])
+    jobs.finish()
+    choices = open_form(admin, event_id)
+    assert list(choices)[1:] == ["ship (failed call)", "mail (failed call)"]
+    admin.send("/events/new", project="main", from_step=choices["mail (failed call)"])
+    admin.follow()
+    assert "Failed call kept from the original: ship" in admin.page.text
+    assert jobs.claim_saved() == ([f"{PREFIX}1"], [])
 
 
 def test_any_name_can_be_chosen(admin: Browser, jobs: Jobs) -> None:
