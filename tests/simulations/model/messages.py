@@ -14,6 +14,7 @@ PROJECTS = ("p", "q")
 MAX_ATTEMPTS = 2
 MAX_RELEASES = 2
 MAX_ASKS = 2
+FAILURE_RECORD = "restante:caught-errors-"
 MAX_RETURNED_ATTEMPTS = 2
 MAX_FAILED_ATTEMPTS = 100
 DAY = 86_400
@@ -59,7 +60,8 @@ class Settle(Argument):
         action: `ack`, `ask` (an ack that asks an A2A caller for input), `release`, `fail` (a release
             with an error), `reject` or `renew`.
         seconds: The delay of a release, or the lease of a renewal.
-        step: The name of the step that a renewal saves. Its `seconds` can then be 0.
+        step: The name of the step or the failure record that a renewal saves. Its `seconds` can then
+            be 0.
     """
 
     action: str

@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 from tests.simulations.model.messages import (
     AGENTS,
     DAY,
+    FAILURE_RECORD,
     PROJECTS,
     TICK,
     Claim,
@@ -117,6 +118,9 @@ class Chooser:
 
     def settlement(self, event: ModelEvent, action: str, offset: int = 0) -> Settle:
         step = self.pick(None, "a", "a", "b", "c") if action == "renew" else None
+        if step and self.pick(False, False, True):  # Records are numbered, and can be repeated.
+            count = sum(name.startswith(FAILURE_RECORD) for name in event.steps)
+            step = f"{FAILURE_RECORD}{self.pick(count or 1, count + 1)}"
         is_plain_renewal = action == "renew" and step is None
         seconds = self.pick(*DURATIONS) if is_plain_renewal else self.pick(0, 0, 0, 500, 1500)
         return Settle(action, event.name, event.generation + offset, seconds, step)

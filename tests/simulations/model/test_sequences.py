@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulations.model.machine import replay
-from tests.simulations.model.messages import Claim, Message, Resume, Settle, Work
+from tests.simulations.model.messages import FAILURE_RECORD, Claim, Message, Resume, Settle, Work
 from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
@@ -87,6 +87,18 @@ SEQUENCES = {
         ("claim", "ann", Claim()),
         ("settle", "ann", Settle("renew", "e1@ann", 3, step="b")),
         ("settle", "ann", Settle("fail", "e1@ann", 3)),
+    ],
+    "failure_record_does_not_forgive_a_lapse": [
+        ("publish", "cy", Message("e1")),
+        *RESUMABLE_LAPSE,
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("renew", "e1@ann", 2, step=f"{FAILURE_RECORD}1")),
+        ("settle", "ann", Settle("renew", "e1@ann", 2, 500, step=f"{FAILURE_RECORD}1")),
+        ("resume", "ann", Resume("c", {"e1@ann": 1})),
+        ("settle", "ann", Settle("fail", "e1@ann", 2)),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("renew", "e1@ann", 3, step="a")),
+        ("settle", "ann", Settle("renew", "e1@ann", 3, step=f"{FAILURE_RECORD}2")),
     ],
     "named_question_takes_an_answer_that_a_later_step_makes_final": [
         *ASKS,

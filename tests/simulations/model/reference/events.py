@@ -53,8 +53,8 @@ class ModelEvent:
         asked: The name of the question with which each generation ended.
         latest: The last question that the event has asked.
         saved: Its questions by the names that it gave them, which can be empty.
-        steps: The first result of each saved step, by name.
-        step_generation: The claim that saved the last of them.
+        steps: The first result of each saved step and failure record, by name.
+        step_generation: The claim that saved the last step.
         forgiven: The failed attempts that progress has removed from `attempts`.
     """
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from tests.simulations.model.messages import (
     DAY,
+    FAILURE_RECORD,
     MAX_FAILED_ATTEMPTS,
     PROJECTS,
     Claim,
@@ -165,8 +166,9 @@ class Inboxes(Events):
                 event.until = self.now + settlement.seconds
             if settlement.step and settlement.step not in event.steps:
                 event.steps[settlement.step] = settlement.step_result
-                event.step_count, event.step_generation = event.step_count + 1, event.generation
-                event.forgive()
+                if not settlement.step.startswith(FAILURE_RECORD):
+                    event.step_count, event.step_generation = event.step_count + 1, event.generation
+                    event.forgive()
         else:
             self.end_lease(event, settlement.action, settlement.seconds)
             return event.status
