@@ -168,11 +168,9 @@ class Adapter {
       if (!tool.toModelOutput) return toJson(output);
       return toJson({ output, modelOutput: await tool.toModelOutput({ toolCallId, input: approved, output }) });
     };
-    const saved = await this.run.call(place, execute).catch(async (error) => {
-      // The model gets this error, even if a sibling's question ends this run first.
-      if (!call.abortSignal?.aborted) await this.run.saveErrors();
-      throw error;
-    });
+    // A replay is not aborted, and would pass the error to the model.
+    const markAbort = (error) => (call.abortSignal?.aborted ? Object.assign(Object(error), { endsRun: true }) : error);
+    const saved = await this.run.call(place, () => execute().catch((error) => Promise.reject(markAbort(error))));
     if (!tool.toModelOutput) return saved;
     this.#modelOutputs.set(key, saved.modelOutput);
     return saved.output;

@@ -5,6 +5,7 @@ import { setMaxListeners } from "node:events";
 import { hostname } from "node:os";
 
 import { createFetch } from "./lib/node_fetch.js";
+import { ignoreRejection } from "./lib/node_rejections.js";
 import { onStopSignal } from "./lib/node_signals.js";
 import { openFileState } from "./lib/node_state.js";
 import { platform, version } from "./lib/platform.js";
@@ -20,6 +21,7 @@ Object.assign(platform, {
   canShareStream: () => false,
   allowManyListeners: (signal) => setMaxListeners(0, signal),
   onStopSignal,
+  ignoreRejection,
 });
 
 export * from "./index.js";

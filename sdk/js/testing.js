@@ -3,6 +3,7 @@ import { isObject, jsonSize, MAX_DEPTH, toJsonValue } from "./lib/encoding.js";
 import { ConfigurationError, PayloadTooLarge } from "./lib/errors.js";
 import { checkFunction, escapeLog, HANDLER_OPTIONS } from "./lib/handler_options.js";
 import { Delivery } from "./lib/job/delivery.js";
+import { MAX_ROWS, PREFIX } from "./lib/job/failures.js";
 import { HandlerRun } from "./lib/job/handler_run.js";
 import { copyJson, stringifyJson } from "./lib/json.js";
 import { checkNames, omitUndefined, toSnakeCase } from "./lib/options.js";
@@ -16,39 +17,57 @@ const STOP_REASONS = ["lease_lost", "lease_expired", "access_denied", "cancel_re
 const PERSON = { id: `opr_${"0".repeat(32)}`, email: "person@example.com" };
 const PRODUCER = { kind: "service", id: `svc_${"0".repeat(32)}`, name: "test-producer", signed: false };
 const LIMIT_BYTES = 8 * 1024 * 1024;
-/** How long a step may outlive its handler. */
-const GRACE_SECONDS = 1;
+/** How long to wait for a step that may never end. */
+const GRACE_SECONDS = 5;
 /** A question must end its run even in a test that turns on fake timers. */
-const realSetTimeout = setTimeout;
+const [realSetTimeout, realClearTimeout] = [setTimeout, clearTimeout];
 /** A test gets a handler's error as an exception instead. */
 const NO_LOG = { info() {}, warn() {}, error() {} };
+
+/**
+ * @param {number} seconds
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<any>}
+ */
+function sleep(seconds, signal) {
+  return new Promise((resolve) => {
+    const timer = realSetTimeout(resolve, signal?.aborted ? 0 : seconds * 1000);
+    signal?.addEventListener("abort", () => resolve(realClearTimeout(timer)));
+  });
+}
 
 /** Stands in for the server. The steps stay in `delivery.event.steps`. */
 class TestStore {
   log = escapeLog(HANDLER_OPTIONS.log);
-  clock = { ...systemClock, sleep: () => new Promise((resolve) => realSetTimeout(resolve)) };
+  clock = { ...systemClock, sleep };
+  isTest = true;
   questions = new Map();
   #event;
   #bytes;
 
   constructor(event) {
     this.#event = event;
+    this.ignoresAnswers = !event.steps;
     this.#bytes = Object.values(event.steps ?? {}).reduce((sum, result) => sum + jsonSize(result), 0);
   }
 
   async prepare() {}
 
-  async save(_delivery, { result }) {
+  async save(_delivery, { name, result }) {
     this.#bytes += jsonSize(result);
-    if (this.#bytes <= LIMIT_BYTES) return true;
+    if (this.#bytes <= LIMIT_BYTES && name !== `${PREFIX}${MAX_ROWS + 1}`) return true;
     const fields = { pointer: "/step/result", limit_bytes: LIMIT_BYTES };
     throw new PayloadTooLarge(/** @type {any} */ ({ status: 413, slug: "payload-too-large", fields }));
   }
 
-  waitForSteps(_delivery, finished) {
+  getGraceSeconds() {
+    return GRACE_SECONDS;
+  }
+
+  waitForSteps(_delivery, finished, seconds) {
     const controller = new AbortController();
     finished.then(() => controller.abort());
-    return systemClock.sleep(GRACE_SECONDS, controller.signal);
+    return sleep(seconds, controller.signal);
   }
 
   /** Record a question, and complete its answer with the fields that depend on it. */
@@ -160,6 +179,7 @@ function buildAnswer(answer) {
     to: undefined,
     question: undefined,
     step: undefined,
+    enclosing_steps: undefined,
     quarantine_reason: undefined,
   };
   return override("An answer", defaults, "decision" in fields ? expandDecision(fields) : fields);

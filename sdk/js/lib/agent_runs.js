@@ -8,12 +8,14 @@
 import { hex, isObject, sha256, utf8 } from "./encoding.js";
 import { AskFailed } from "./errors.js";
 import { quote } from "./escape.js";
-import { describeError, rebuildError } from "./job/error_copies.js";
+import { rebuildError } from "./job/error_copies.js";
 import { MAX_NAME_LENGTH } from "./job/handler_run.js";
 import { isFailure, operationOf, Reject } from "./job/outcomes.js";
 import { stringifyJson } from "./json.js";
 
 /** @import { Delivery } from "./job/delivery.js" */
+
+const APPROVAL = /:tool:\d+\./;
 
 /** For each step or delivery, the runs of each agent, which follow each other. */
 const allSeries = new WeakMap();
@@ -27,7 +29,7 @@ const allSeries = new WeakMap();
 export async function startRun(delivery, { name, approvals }, work) {
   const [step] = delivery.handlerRun.calls.listEnclosing();
   const byName = getOrAdd(allSeries, step ?? delivery, new Map());
-  const series = getOrAdd(byName, name, { count: 0, isRunning: false, failedRuns: "", unsavedErrors: new Map() });
+  const series = getOrAdd(byName, name, { count: 0, isRunning: false, failedRuns: "" });
   if (series.isRunning) {
     throw refuse(
       delivery,
@@ -39,10 +41,10 @@ export async function startRun(delivery, { name, approvals }, work) {
   series.count += 1;
   // If a failed run succeeds in a replay, the handler can start other runs after it.
   const number = series.count > 1 ? `#${series.count}${series.failedRuns}` : "";
-  const run = new AgentRun(delivery, `${step ? `${step.name}/` : ""}${name}${number}`, approvals, series.unsavedErrors);
+  const run = new AgentRun(delivery, `${step ? `${step.name}/` : ""}${name}${number}`, approvals);
   try {
     const result = await work(run);
-    await run.saveErrors();
+    run.throwOutcome();
     return result;
   } catch (error) {
     series.failedRuns += `!${series.count}`;
@@ -65,16 +67,16 @@ export class AgentRun {
   #turn = 0;
   #prefix;
   #approvals;
-  #unsavedErrors;
-  /** An outcome that a tool has thrown, which the framework would pass to the model. */
+  #hasResult = false;
+  #failed = [];
+  /** An outcome or an abort that a tool has thrown, which the framework would pass to the model. */
   #outcome = null;
 
   /** @param {Delivery} delivery */
-  constructor(delivery, prefix, approvals, unsavedErrors) {
+  constructor(delivery, prefix, approvals) {
     this.delivery = delivery;
     this.#prefix = prefix;
     this.#approvals = approvals;
-    this.#unsavedErrors = unsavedErrors;
   }
 
   /** Return the place of the tool call at a position in the model's latest response. */
@@ -84,10 +86,9 @@ export class AgentRun {
 
   /** Return the JSON of the next model call. A retry takes the same place. */
   async callModel(work) {
-    const place = `model:${this.#turn + 1}`;
-    this.#unsavedErrors.delete(await this.#name(place));
-    await this.saveErrors();
-    const response = await this.call(place, work);
+    this.throwOutcome();
+    const response = await this.call(`model:${this.#turn + 1}`, work);
+    this.delivery.handlerRun.failures.keep(this.#failed); // The response rests on the errors that the model has seen.
     this.#turn += 1;
     return response;
   }
@@ -95,29 +96,31 @@ export class AgentRun {
   /** Return the JSON that `work` returns, as a step. */
   async call(place, work) {
     const name = await this.#name(place);
-    let saved = this.delivery.event.steps?.[name];
+    const { handlerRun, event } = this.delivery;
+    const { unread, calls } = handlerRun;
+    const callFunction = async () => {
+      // A renamed agent would repeat what it has done.
+      const approvals = this.#hasResult ? [] : unread.listUnsaved().filter((question) => APPROVAL.test(question));
+      await unread.wait(calls.listEnclosing()[0], approvals, `start the agent run ${quote(this.#prefix)}`);
+      return { result: await work() };
+    };
+    const saved = event.steps?.[name];
+    if (saved && event.answers?.[name]) unread.markRead([name]); // Its rule may no longer ask for approval.
+    if (saved?.error) throw rebuildError(saved.error); // Stored events can have an error as a result.
     try {
-      // A framework can retry after a saved error, but a step's name can be used only once.
-      if (!saved?.error) saved = await this.delivery.step(name, async () => ({ result: await work() }));
+      // A framework that has retried a model may not recognize the copies of its errors.
+      const { result } = await handlerRun.step(name, callFunction, place.startsWith("model:"));
+      this.#hasResult = true;
+      return result;
     } catch (error) {
-      if (operationOf(error) || isFailure(error)) this.#outcome ??= error;
-      else this.#unsavedErrors.set(name, describeError(error));
+      if (operationOf(error) || isFailure(error) || error?.endsRun) this.#outcome ??= error;
+      this.#failed.push(name);
       throw error;
     }
-    if (saved.error) throw rebuildError(saved.error);
-    return saved.result;
   }
 
-  /**
-   * Save the errors that the agent goes on after, as the results of their calls. Otherwise, a replay could succeed
-   * there, and then no longer fit the calls that follow.
-   */
-  async saveErrors() {
+  throwOutcome() {
     if (this.#outcome) throw this.#outcome;
-    for (const [name, error] of this.#unsavedErrors) {
-      this.#unsavedErrors.delete(name);
-      await this.delivery.step(name, () => ({ error }));
-    }
   }
 
   /** Add a new model call to the run report. Call this in its step, which then carries it. */

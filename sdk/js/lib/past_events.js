@@ -28,7 +28,8 @@ export function readPastEvent(value, fromStep) {
   if (given.incomplete) throw new ConfigurationError(`The event ${given.event_id} cannot be run. ${given.incomplete}`);
   const dropped = fromStep == null ? [] : findLaterWork(given.step_log, fromStep);
   const keep = (kind, saved) => {
-    const names = new Set(dropped.filter((entry) => entry.kind === kind).map((entry) => entry.name));
+    const ofKind = dropped.filter((entry) => (entry.saved_as ? "step" : entry.kind) === kind);
+    const names = new Set(ofKind.map((entry) => entry.saved_as ?? entry.name));
     return Object.fromEntries(Object.entries(saved).filter(([name]) => !names.has(name)));
   };
   const fields = EVENT_FIELDS.filter((name) => given[name] != null).map((name) => [name, given[name]]);
@@ -37,13 +38,16 @@ export function readPastEvent(value, fromStep) {
 
 /** Return the entries from a step onward. It starts with a question that it has asked. */
 function findLaterWork(log, fromStep) {
-  const names = log.filter((entry) => entry.kind === "step").map((entry) => entry.name);
+  const names = [...new Set(log.filter(({ kind }) => ["step", "failure"].includes(kind)).map(({ name }) => name))];
   if (!names.includes(fromStep)) {
     const choices = names.map((name) => JSON.stringify(name)).join(", ");
     const remedy = names.length ? `Use one of: ${choices}.` : "It has saved none.";
     throw new ConfigurationError(`fromStep is ${JSON.stringify(fromStep)}, but the event has no such step. ${remedy}`);
   }
-  return log.slice(log.findIndex((entry) => (entry.kind === "step" ? entry.name : entry.step) === fromStep));
+  const startKind = log.some(({ kind, name }) => kind === "step" && name === fromStep) ? "step" : "failure";
+  const isStart = ({ kind, name, step, enclosing_steps: enclosing = [] }) =>
+    kind === "question" ? [step, ...enclosing].includes(fromStep) : kind === startKind && name === fromStep;
+  return log.slice(log.findIndex(isStart));
 }
 
 function parse(text) {

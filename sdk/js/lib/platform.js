@@ -46,6 +46,8 @@ export const platform = Object.seal({
   canSharePromises: globalThis.navigator?.userAgent !== "Cloudflare-Workers",
   /** Turn off Node's warning about an AbortSignal with more than ten listeners. */
   allowManyListeners: (_signal) => {},
+  /** Keep an unhandled rejection with this error from ending the process. Returns the function that undoes that. */
+  ignoreRejection: (_error) => () => {},
   /** Call a function on SIGTERM and SIGINT. Returns the function to call when the worker has stopped. */
   onStopSignal: (_stop) => () => {},
 });

@@ -234,7 +234,7 @@ class CallbackStepStore {
     const { leaseRemainingMs, handlerRun } = delivery;
     // A blocked event loop delays the timer.
     if (leaseRemainingMs === 0) delivery.stop("timeout");
-    else if (handlerRun.steps.hasSaved && leaseRemainingMs <= this.#handBackMs) {
+    else if ((handlerRun.steps.hasSaved || handlerRun.failures.hasNew) && leaseRemainingMs <= this.#handBackMs) {
       throw new outcomes.Release({ delaySeconds: 0 });
     }
   }
@@ -264,15 +264,20 @@ class CallbackStepStore {
     return false;
   }
 
+  /** @param {Delivery} delivery */
+  getGraceSeconds(delivery) {
+    return delivery.leaseRemainingMs / 2000; // The response must not be late.
+  }
+
   /**
-   * Wait for half of the remaining time at most, so that the response is not late.
    * @param {Delivery} delivery
    * @param {Promise<unknown>} finished
+   * @param {number} seconds
    */
-  async waitForSteps(delivery, finished) {
+  async waitForSteps(delivery, finished, seconds) {
     const controller = new AbortController();
     finished.then(() => controller.abort());
-    await systemClock.sleep(delivery.leaseRemainingMs / 2000, controller.signal);
+    await systemClock.sleep(Math.min(seconds, delivery.leaseRemainingMs / 1000), controller.signal);
   }
 
   /**

@@ -86,12 +86,16 @@ export class WorkerStepStore {
     return false;
   }
 
+  getGraceSeconds() {
+    return this.#worker.options.leaseSeconds;
+  }
+
   /**
-   * Wait for the length of one lease at most, because the handler may have given up on a function that hangs.
    * @param {Delivery} delivery
    * @param {Promise<unknown>} finished
+   * @param {number} seconds
    */
-  async waitForSteps(delivery, finished) {
+  async waitForSteps(delivery, finished, seconds) {
     const worker = this.#worker;
     let hasFinished = false;
     finished.then(() => {
@@ -99,7 +103,7 @@ export class WorkerStepStore {
       worker.notify();
     });
     const isDone = () => hasFinished || this.#isOver(delivery);
-    await worker.sleep(worker.options.leaseSeconds, isDone);
+    await worker.sleep(seconds, isDone);
     await worker.sleep(Infinity, () => isDone() || !delivery.handlerRun.isSaving); // A result still waits for the server.
   }
 

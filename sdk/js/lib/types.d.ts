@@ -125,8 +125,14 @@ export interface StepStore {
   prepare(delivery: Delivery): Promise<void>;
   /** Return true once the step is stored, or false if the handler must stop. Throws an ApiError for a refused step. */
   save(delivery: Delivery, step: wire.FinishedStep): Promise<boolean>;
-  /** After the handler has ended, wait for `finished` for a limited time. */
-  waitForSteps(delivery: Delivery, finished: Promise<unknown>): Promise<void>;
+  /** Return how long to wait for a step or a branch that may never end. */
+  getGraceSeconds(delivery: Delivery): number;
+  /** After the handler has ended, wait for `finished`, but not beyond `seconds` or the end of the lease. */
+  waitForSteps(delivery: Delivery, finished: Promise<unknown>, seconds: number): Promise<void>;
+  /** A test has no redrive. It can give answers without their steps, so its calls cannot wait for them to be read. */
+  readonly isTest?: boolean;
+  /** A test that gives no steps at all can also give answers that its handler never reaches. */
+  readonly ignoresAnswers?: boolean;
   /** Called with each question, before its answer is looked up. */
   onQuestion?(question: wire.JsonObject): void;
 }

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from threading import Lock
 from typing import Any, TypeVar, cast
@@ -16,8 +16,11 @@ from restante_agent._internal.handler_context import get_handler_context, use_co
 from restante_agent._internal.past_events import read_past_event
 from restante_agent.client import run_blocking
 from restante_agent.job.delivery import Delivery, RunningDelivery
+from restante_agent.job.failures import MAX_ROWS, PREFIX
+from restante_agent.job.handler_run import HandlerRun
+from restante_agent.job.state import check_name
 from restante_agent.job.step_results import MAX_BYTES, MAX_STEPS
-from restante_agent.job.steps import Job, StepStore, check_name
+from restante_agent.job.store import StepStore, Work
 from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from restante_agent.types.inbox import Producer
@@ -28,6 +31,7 @@ __all__ = ["get_questions", "get_saved_steps", "make_delivery", "run_handler"]
 T = TypeVar("T")
 
 _LEASE_SECONDS = 60
+_GRACE_SECONDS = 5
 _DECISIONS = ("accept", "edit", "respond", "decline")
 _PERSON = {"id": f"opr_{'0' * 32}", "email": "person@example.com"}
 _PRODUCER = {"kind": "service", "id": f"svc_{'0' * 32}", "name": "test-producer", "signed": False}
@@ -75,8 +79,12 @@ def make_delivery(
     event.setdefault("claim_generation", event["attempts"])
     if event.get("ordering_key") is not None:
         event = {"ordering_sequence": 1, "fence": event["claim_generation"], **event}
+    given = _check_answers(answers or {})
+    if given:  # What was asked is known only once the handler asks.
+        event["answers"] = {name: _fill_in_answer(item, "", {}, "") for name, item in given.items()}
     delivery = RunningDelivery(_decode(ClaimedEvent, event))
-    delivery.step_store = _MemoryStore(event.get("steps", {}), _check_answers(answers or {}))
+    delivery.step_store = _MemoryStore(event.get("steps", {}), given)
+    delivery.must_read_answers = steps is not None
     if stop_reason is not None:
         _check_choice("stop_reason", stop_reason, tuple(StopReason))
         delivery.stop(StopReason(stop_reason))
@@ -86,27 +94,36 @@ def make_delivery(
 def run_handler(handler: Callable[[Delivery], Any], delivery: Delivery) -> Any:
     """Return a handler's result, or None if it waits for an answer. Await this for an async handler.
 
-    As in a worker, the handler cannot undo an interruption. Any but a wait is raised.
+    The run ends as in a worker. An error that would fail the attempt is raised, and so is any
+    interruption but a wait.
 
     >>> assert run_handler(handle, delivery := make_delivery({"order": 7})) is None
     >>> assert list(get_questions(delivery)) == ["refund"]
     """
-    own, result = _get_own(delivery), None
+    own = _get_own(delivery)
+    context = own.context = get_handler_context()._replace(delivery=own)
+    called: Future[Any] = Future()
+    with use_context(context):  # Only its result shows whether a handler is async.
+        try:
+            called.set_result(handler(own))
+        except BaseException as error:  # noqa: BLE001 - the run gets it
+            called.set_exception(error)
+    is_async = called.exception() is None and inspect.isawaitable(called.result())
 
-    async def finish(started: Awaitable[Any]) -> Any:
-        with _applying_interruption(own):
-            awaited = await started
-        return None if own.interruption else awaited
+    async def finish() -> Any:
+        run = HandlerRun(own, context, is_async=is_async)
+        if isinstance(await run.execute(lambda _: called.result(), awaits=is_async), Waiting):
+            return None
+        error = run.error if isinstance(own.interruption, Waiting | None) else own.interruption
+        if error is not None:
+            raise error
+        return run.result
 
-    with _applying_interruption(own):
-        result = handler(delivery)
-    if inspect.isawaitable(result):
-        return finish(result)
-    return None if own.interruption else result
+    return finish() if is_async else run_blocking(finish())
 
 
 def get_saved_steps(delivery: Delivery) -> dict[str, Any]:
-    """Return the results of a test delivery's steps by name, including those of earlier runs."""
+    """Return the `steps` for a test's next run: all results by name, and any saved failures."""
     saved: dict[str, Any] = _json.copy(_get_store(delivery).saved)
     return saved
 
@@ -119,6 +136,8 @@ def get_questions(delivery: Delivery) -> dict[str, dict[str, Any]]:
 
 class _MemoryStore(StepStore):
     """Keeps the steps and questions of a delivery that has no server, within the server's limit."""
+
+    is_test = True
 
     def __init__(self, saved: Mapping[str, Any], answers: Mapping[str, dict[str, Any]]) -> None:
         self.saved, self._answers, self._lock = dict(saved), answers, Lock()
@@ -133,11 +152,10 @@ class _MemoryStore(StepStore):
 
     async def save(self, delivery: Delivery, step: Step) -> None:
         size = len(_json.dumps(step["result"]))
-        with self._lock:
-            if self._size + size > MAX_BYTES:
-                raise errors.build_api_error({"pointer": "/step/result"}, status=413)
-            self.saved[step["name"]] = step["result"]
-            self._size += size
+        if self._size + size > MAX_BYTES or step["name"] == f"{PREFIX}{MAX_ROWS + 1}":
+            raise errors.build_api_error({"pointer": "/step/result"}, status=413)
+        self.saved[step["name"]] = _json.copy(step["result"])
+        self._size += size
 
     def find_answer(self, delivery: Delivery, asked: Waiting) -> SavedAnswer | None:
         name, question = asked.name or "", asked.question
@@ -145,19 +163,18 @@ class _MemoryStore(StepStore):
         self.questions[name] = {"to": to, "payload": payload}
         if name not in self._answers:
             return None
-        fields = _expand_decision(self._answers[name], payload.get("proposal"))
-        defaults = {"event_id": f"evt_{uuid4().hex}", "status": "completed"}
-        defaults |= {"type": question.type or payload["type"]}
-        return _decode(SavedAnswer, defaults | {"to": to, "question": payload} | fields)
+        kind = question.type or payload["type"]
+        return _decode(SavedAnswer, _fill_in_answer(self._answers[name], to, payload, kind))
 
     def stop_if_shutting_down(self, delivery: Delivery) -> None:
         pass
 
     def get_grace_seconds(self, delivery: Delivery) -> float:
-        return _LEASE_SECONDS
+        return _GRACE_SECONDS
 
-    def start(self, job: Job) -> None:
-        run_blocking(job())
+    def start(self, work: Work) -> None:
+        with self._lock:
+            run_blocking(work())
 
 
 def _get_own(delivery: Delivery) -> RunningDelivery:
@@ -172,18 +189,6 @@ def _get_store(delivery: Delivery) -> _MemoryStore:
     return cast("_MemoryStore", _get_own(delivery).step_store)
 
 
-@contextmanager
-def _applying_interruption(delivery: RunningDelivery) -> Iterator[None]:
-    try:
-        with use_context(get_handler_context()._replace(delivery=delivery)):
-            yield
-    except (Exception, BaseExceptionGroup, errors.HandlerExit):
-        if delivery.interruption is None:
-            raise
-    if delivery.interruption is not None and not isinstance(delivery.interruption, Waiting):
-        raise delivery.interruption
-
-
 def _decode(kind: type[T], fields: Mapping[str, Any]) -> T:
     try:
         return decode(kind, _json.copy(fields))
@@ -194,8 +199,8 @@ def _decode(kind: type[T], fields: Mapping[str, Any]) -> T:
 def _check_steps(steps: object) -> dict[str, Any]:
     if not isinstance(steps, Mapping):
         raise TypeError(f"steps is {steps!r:.80}. Pass a dict of results by name.")
-    if len(steps) > MAX_STEPS:
-        raise ValueError(f"steps has {len(steps)} names, but an event can have only {MAX_STEPS}.")
+    if (count := sum(not str(name).startswith(PREFIX) for name in steps)) > MAX_STEPS:
+        raise ValueError(f"steps has {count} names, but an event can have only {MAX_STEPS}.")
     for name in steps:
         check_name("step", name)
     return {name: _json.to_json_value(result, f"steps.{name}") for name, result in steps.items()}
@@ -235,6 +240,13 @@ def _check_answers(answers: object) -> dict[str, dict[str, Any]]:
         checked[name] = _json.to_json_value(given, f"answers.{name}")
         _check_fields(SavedAnswer, _expand_decision(checked[name], None), "answer")
     return checked
+
+
+def _fill_in_answer(given: Any, to: str, payload: Any, kind: str) -> dict[str, Any]:
+    """Return a test's answer with the fields that a server would have saved for this question."""
+    defaults = {"event_id": f"evt_{uuid4().hex}", "status": "completed", "type": kind}
+    fields = _expand_decision(given, payload.get("proposal"))
+    return {**defaults, "to": to, "question": payload, **fields}
 
 
 def _expand_decision(answer: Any, proposal: object) -> Any:

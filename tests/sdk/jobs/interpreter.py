@@ -17,16 +17,20 @@ import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from contextvars import ContextVar, copy_context
 from functools import partial
 
 from restante_agent import AskFailed, Outage, Reject, Release
 from restante_agent.client import run_blocking
 
 TIMEOUT_TICKS = 10
+_is_in_branch = ContextVar("is_in_branch", default=False)
 
 
 class StepError(OSError):
-    pass
+    def __init__(self, message):
+        super().__init__(message)
+        self.response = object()  # A copy lacks it.
 
 
 class Handler:
@@ -151,13 +155,16 @@ class AsyncHandler(Handler):
         return [result for results in endings for result in results]
 
     async def run_group(self, *branches):
+        if len(str(branches)) % 2:  # The other branches go on after an error.
+            endings = await asyncio.gather(*map(self.run, branches))
+            return [result for results in endings for result in results]
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self.run(branch)) for branch in branches]
         return [result for task in tasks for result in task.result()]
 
 
 class BlockingHandler(Handler):
-    """Runs branches in plain threads, which lack the handler's context variables."""
+    """Runs branches in threads. Only those inside another branch get their caller's context."""
 
     make_lock = staticmethod(threading.Lock)
 
@@ -194,7 +201,14 @@ class BlockingHandler(Handler):
             return [pool.submit(function) for function in functions]
 
     async def run_all(self, *branches):
-        futures = self.run_in_threads([partial(run_blocking, self.run(b)) for b in branches])
+        def run_branch(branch):
+            _is_in_branch.set(True)
+            return run_blocking(self.run(branch))
+
+        functions = [partial(run_branch, branch) for branch in branches]
+        if _is_in_branch.get():
+            functions = [partial(copy_context().run, function) for function in functions]
+        futures = self.run_in_threads(functions)
         return [result for future in futures for result in future.result()]
 
     run_group = run_all

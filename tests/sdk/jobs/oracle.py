@@ -9,13 +9,13 @@ Besides the entries of the interpreters, a log has `["saved", name]` if the stor
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.sdk.jobs.programs import Block, Job, list_blocks, walk
+from tests.sdk.jobs.programs import QUESTIONS, Block, Job, list_blocks, walk
 
 DECISIONS = ("accept", "decline", "edit", "expired")
-QUESTIONS = ("ask", "need", "flag")
 
 
 @dataclass
@@ -45,6 +45,7 @@ class _Evaluator:
         self.winners = {names[site]: site for site in history.list_names("effect")}
         self.decisions = {name: kind for kind, name in history.log if kind in DECISIONS}
         self.path: set[str] = set()
+        self.undone = [s for s in walk(job.program) if s[0] == "undo"]
 
     def run(self, block: Block) -> list[str]:
         return [result for kind, *rest in block for result in getattr(self, f"run_{kind}")(*rest)]
@@ -57,7 +58,10 @@ class _Evaluator:
 
     def run_step(self, site, name, body):
         self.path.add(name)
-        results = self.run(body)
+        try:
+            results = self.run(body)
+        except _OwnError:  # In a loop, an earlier call can have failed before it got there.
+            raise (_StepError if site != name else _OwnError) from None
         if self.winners.get(name) != site:
             raise _StepError
         return [site, *results]
@@ -80,8 +84,9 @@ class _Evaluator:
         return results + self.run(after)
 
     def run_undo(self, ending, body, cleanup):
-        if ending == "raise" and not _has_question(cleanup):  # Raising asks for a retry.
-            self.attempt(cleanup)
+        is_in_loop = self.undone.count(["undo", ending, body, cleanup]) > 1
+        if ending == "raise" and (is_in_loop or not _has_question(cleanup)):  # That is a retry.
+            self.attempt([["all", *([statement] for statement in walk(cleanup))]])
         try:
             return self.run(body)
         except _StepError:
@@ -179,10 +184,18 @@ def _may_be_quarantined(job: Job, history: History, evaluator: _Evaluator) -> bo
     def has_failed(block: Block) -> bool:
         return any(step[1] in history.list_names("fail") for step in _list_steps(block))
 
-    undone = [s for s in walk(job.program) if s[0] == "undo" and has_failed(s[2])]
+    undone = [statement for statement in evaluator.undone if has_failed(statement[2])]
+    if "ask_failed" in history.reason:  # A redrive asks again, unless another branch has gone on.
+        return any(statement[0] in ("all", "group") for statement in walk(job.program))
     if "answer_unread" in history.reason:
+        limited = [s for s in walk(job.program) if s[0] == "lock" and _list_steps(s[2])]
+        if any(s[2][0][1] in re.findall(r"q\d+", history.reason) for s in limited):
+            return True  # The order in which branches get the lock depends on timing.
         skipped = {evaluator.decisions[name] for name in history.list_names("skip")}
-        return bool(skipped - {"accept"}) or any(_has_question(s[3]) for s in undone)
+        held = [s for s in _list_steps(job.program) if s[2] in re.findall(r"s\d+", history.reason)]
+        if skipped - {"accept"} or (skipped and has_failed(held)):
+            return True
+        return any(_has_question(statement[3]) for statement in undone)
     return "undone" in history.reason and bool(undone)
 
 

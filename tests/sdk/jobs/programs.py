@@ -49,6 +49,7 @@ KINDS = {
     "flagged": [*_SEQUENTIAL, *_PARALLEL, "flag", "flag"],
 }
 """The patterns from which each kind of job is drawn."""
+QUESTIONS = ("ask", "need", "flag")
 _MAX_DEPTH = 3
 
 
@@ -111,6 +112,12 @@ class _Generator:
 
     def block(self, depth: int, fewest: int = 0) -> Block:
         return [item for _ in range(self.random.randint(fewest, 2)) for item in self.draw(depth)]
+
+    def branches(self, depth: int) -> list[Block]:
+        """Return two blocks, but no batch with a question, which would make its failures final."""
+        branches = [self.block(depth, 1), self.block(depth, 1)]
+        kinds = {statement[0] for branch in branches for statement in walk(branch)}
+        return self.branches(depth) if "batch" in kinds and kinds & {*QUESTIONS} else branches
 
     def site(self, endings: tuple[str, ...] = ("error", "error", "outage")) -> str:
         site = f"s{next(self.numbers)}"
@@ -187,10 +194,10 @@ class _Generator:
         return [["undo", "raise", [self.step()], [["ask", self.question(), [self.step()], []]]]]
 
     def draw_all(self, depth):
-        return [["all", self.block(depth, 1), self.block(depth, 1)]]
+        return [["all", *self.branches(depth)]]
 
     def draw_group(self, depth):
-        return [["group", self.block(depth, 1), self.block(depth, 1)]]
+        return [["group", *self.branches(depth)]]
 
     def draw_lock(self, _depth):
         """Ask with a lock for which a running step waits."""
@@ -227,8 +234,10 @@ def shrink(job: Job, still_fails: Callable[[Job], bool]) -> Job:
 def _list_smaller_jobs(job: Job) -> Iterator[Job]:
     if job.resend is not None:
         yield replace(job, resend=None)
-    for program in _list_smaller_blocks(job.program):
-        yield replace(job, program=program)
+    for statement in walk(job.program):
+        is_in_loop = statement[0] == "step" and statement[1] != statement[2]
+        for replacement in ([], *([] if is_in_loop else list_blocks(statement))):
+            yield replace(job, program=_substitute(job.program, statement, replacement))
     used = {item for statement in walk(job.program) for item in statement if type(item) is str}
     for table in ("faults", "failures", "ticks"):
         entries = getattr(job, table)
@@ -236,11 +245,10 @@ def _list_smaller_jobs(job: Job) -> Iterator[Job]:
             yield replace(job, **{table: {k: value for k, value in entries.items() if k != key}})
 
 
-def _list_smaller_blocks(block: Block) -> Iterator[Block]:
-    for index, statement in enumerate(block):
-        before, after = block[:index], block[index + 1 :]
-        for replacement in ([], *list_blocks(statement)):
-            yield before + replacement + after
-        for place, inner in enumerate(statement):
-            for smaller in _list_smaller_blocks(inner) if isinstance(inner, list) else ():
-                yield [*before, [*statement[:place], smaller, *statement[place + 1 :]], *after]
+def _substitute(block: Block, old: list[Any], new: Block) -> Block:
+    """Replace each occurrence of a statement, because a loop repeats its body."""
+    changed = []
+    for statement in block:
+        parts = [_substitute(p, old, new) if isinstance(p, list) else p for p in statement]
+        changed += new if statement == old else [parts]
+    return changed

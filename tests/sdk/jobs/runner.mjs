@@ -2,12 +2,27 @@
 import { createInterface } from "node:readline";
 import { setImmediate as settle } from "node:timers/promises";
 import { Delivery } from "../../../sdk/js/lib/job/delivery.js";
+import { Failures } from "../../../sdk/js/lib/job/failures.js";
 import { HandlerRun } from "../../../sdk/js/lib/job/handler_run.js";
+import { UnreadAnswers } from "../../../sdk/js/lib/job/unread_answers.js";
 import { Ack, Reject } from "../../../sdk/js/node.js";
 import { handle } from "./interpreter.mjs";
 
 const [LEASE_SECONDS, SAVE_SECONDS, TICK_SECONDS] = [60, 0.01, 0.4];
 const EVENT = { event_id: "evt_1", project: "p", claim_generation: 1, attempts: 1 };
+
+/** The argument can turn off one rule. */
+const SWITCHES = {
+  "caught errors": () => (Failures.prototype.find = () => ({})),
+  refusals: () => (UnreadAnswers.prototype.listUnsaved = () => []),
+  retries() {
+    const { waitToStart } = UnreadAnswers.prototype;
+    UnreadAnswers.prototype.waitToStart = function (call) {
+      return waitToStart.call(this, call, []);
+    };
+  },
+};
+SWITCHES[process.argv[2]]?.();
 
 class Clock {
   time = 0;
@@ -65,7 +80,7 @@ class World {
     return true;
   }
 
-  waitForSteps = (_delivery, finished, seconds = LEASE_SECONDS) => Promise.race([finished, this.clock.sleep(seconds)]);
+  waitForSteps = (_delivery, finished, seconds) => Promise.race([finished, this.clock.sleep(seconds)]);
 }
 
 function describe({ outcome }) {

@@ -20,10 +20,10 @@ from restante_agent import Ack, AttemptFailed, Reject
 from restante_agent._internal import event_loops
 from restante_agent._internal.handler_context import HandlerContext
 from restante_agent.client import run_blocking
-from restante_agent.job import interruptions as calls
+from restante_agent.job import calls, steps
 from restante_agent.job.delivery import RunningDelivery
 from restante_agent.job.handler_run import HandlerRun, cancel_on_stop
-from restante_agent.job.steps import StepStore
+from restante_agent.job.store import StepStore
 from restante_agent.types import ClaimedEvent, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from tests.sdk.jobs.interpreter import AsyncHandler, BlockingHandler
@@ -88,7 +88,7 @@ class World(StepStore):
                 return {"outcome": "ack", "result": action.result}
             case Waiting():
                 names = ("name", "step", "enclosing_steps")
-                return {"outcome": "ask", "question": {n: getattr(action, n, None) for n in names}}
+                return {"outcome": "ask", "question": {n: getattr(action, n) for n in names}}
             case Reject():
                 return {"outcome": "reject", "reason": action.reason}
             case AttemptFailed():
@@ -104,7 +104,7 @@ class _SkippingSelector(DefaultSelector):
     def select(self, timeout=None):
         if timeout is None:
             raise DeadlockError
-        self.now += timeout
+        self.now += timeout or 1e-5  # AnyIO keeps the loop busy during a cancellation.
         return []
 
 
@@ -116,7 +116,10 @@ def run_async(request):
     world.sleep, tasks = asyncio.sleep, []
     world.start = lambda job: tasks.append(loop.create_task(job(), context=Context()))
     handler = AsyncHandler(request["job"], world.delivery, world)
-    with patch.object(calls, "elapsed_seconds", loop.time):
+    with (
+        patch.object(calls, "elapsed_seconds", loop.time),
+        patch.object(steps, "elapsed_seconds", loop.time),
+    ):
         try:
             ending = loop.run_until_complete(
                 world.execute(handler, awaits=True, scope=cancel_on_stop)
@@ -129,6 +132,11 @@ def run_async(request):
             loop.run_until_complete(asyncio.wait(left, timeout=1))
         loop.close()
     return ending
+
+
+class _Thread(greenlet):
+    def is_alive(self):
+        return not self.dead
 
 
 class _Threads:
@@ -146,7 +154,7 @@ class _Threads:
             except BaseException as error:  # noqa: BLE001
                 future.set_exception(error)
 
-        self.waiting.append((greenlet(run, self.main), [], self.now))
+        self.waiting.append((_Thread(run, self.main), [], self.now))
         return future
 
     def wait(self, futures, seconds=None):
@@ -198,7 +206,8 @@ def run_in_threads(request):
     world.start = lambda job: run_blocking(job())
     with ExitStack() as stack:
         stack.enter_context(patch.object(calls, "elapsed_seconds", lambda: threads.now))
-        stack.enter_context(patch.object(calls, "get_ident", getcurrent))
+        stack.enter_context(patch.object(calls, "current_thread", getcurrent))
+        stack.enter_context(patch.object(steps, "elapsed_seconds", lambda: threads.now))
         stack.enter_context(patch.object(event_loops, "wait", threads.wait))
         try:
             ending = threads.run(lambda: run_blocking(world.execute(handler, awaits=False)))

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import asdict
 from typing import Any
 
 from tests.sdk.jobs.oracle import History, judge
 from tests.sdk.jobs.programs import Job
 
-MAX_RUNS, MAX_ATTEMPTS, MAX_REDRIVES = 400, 5, 12
+MAX_RUNS, MAX_ATTEMPTS, MAX_REDRIVES = 200, 5, 12
 FAILURES_PREFIX = "restante:caught-errors-"
 Runner = Callable[[dict[str, Any]], dict[str, Any]]
 """Runs a handler once, given the `job`, the `event`, the log's `counts` and this run's `fault`.
@@ -29,18 +28,18 @@ class Event:
         self.answers: dict[str, Any] = {}
         self.keepable: list[tuple[str, int]] = []  # What a copy can keep, with the log's length.
         self.counts: Counter[str] = Counter()
-        self.attempts, self.latest = 0, None
+        self.attempts, self.latest, self.is_redriven = 0, None, False
 
     def finish(self) -> History:
         """Run the event, and redrive it unless the handler has rejected it."""
-        history, job = self.history, asdict(self.job)
+        history, job = self.history, vars(self.job)
         for number in range(MAX_RUNS):
             if history.status == "quarantined" and self._may_redrive():
                 self._redrive()
             if history.status != "pending":
                 break
             kind, position = fault = self.job.faults.get(number, (None, 0))
-            event = {"steps": self.steps, "answers": self.answers}
+            event = {"steps": self.steps, "answers": self.answers, "redriven": self.is_redriven}
             run = self.run({"job": job, "event": event, "counts": self.counts, "fault": fault})
             for entry in run["log"][:position] if kind == "crash" else run["log"]:
                 self._record(*entry)
@@ -103,7 +102,7 @@ class Event:
 
     def _redrive(self) -> None:
         self._record("redrive", self.history.reason[:13])
-        self.history.status, self.attempts = "pending", 0
+        self.history.status, self.attempts, self.is_redriven = "pending", 0, True
         if self.latest is not None:
             self.answers[self.latest]["redriven"] = True
 

@@ -14,8 +14,18 @@ export class Call {
   isRunning = false;
   /** Whether a nested step was refused because the handler had ended. */
   isIncomplete = false;
-  /** Each of these frees the name of a step or question that a step's function has called. */
-  nameReleases = [];
+  /** How many calls, of this one and those inside it, wait for the replay of other branches. */
+  holds = 0;
+  /**
+   * The steps and questions that a step's function has called, at any depth.
+   * @type {Call[]}
+   */
+  inner = [];
+  /** @type {"step" | "question" | null} Set once the call has its name. */
+  kind = null;
+  /** @type {{error: unknown} | null} */
+  failure = null;
+  onAwait = () => {};
 
   /**
    * @param {string} name
@@ -24,6 +34,9 @@ export class Call {
   constructor(name, enclosing) {
     this.name = name;
     this.enclosing = enclosing;
+    /** All steps that the call is in, or may be in. The innermost comes first. */
+    this.around = platform.stepContext ? enclosing.flatMap((step) => [step, ...step.around]) : enclosing;
+    this.parentName = (platform.stepContext && enclosing[0]?.name) || null;
     /** The steps that halt with this call. */
     this.dependents = new Set(enclosing);
   }
@@ -62,16 +75,13 @@ export class CallTracker {
   #suspects = new Set();
   #questionsWithSuspects = 0;
   #own = new WeakSet();
-  #onChange;
-
-  /** @param {() => void} onChange Called when a call ends or halts. */
-  constructor(onChange) {
-    this.#onChange = onChange;
-  }
+  /** These are called when a call ends or halts, and when an answer is read. */
+  listeners = new Set();
 
   /** Whether every call that is certain to end has ended. */
   get isQuiet() {
-    return this.busy.size === this.#suspects.size;
+    for (const call of this.busy) if (!call.holds && !this.#suspects.has(call)) return false;
+    return true;
   }
 
   /** Whether the waiting questions account for all remaining calls. */
@@ -92,6 +102,7 @@ export class CallTracker {
   /** @param {string} name */
   begin(name) {
     const call = new Call(name, this.listEnclosing());
+    for (const step of call.around) step.inner.push(call);
     this.#own.add(call);
     this.busy.add(call);
     return call;
@@ -100,7 +111,23 @@ export class CallTracker {
   /** @param {Call} call */
   end(call) {
     for (const calls of [this.busy, this.running, this.#suspects]) calls.delete(call);
-    this.#onChange();
+    this.notify();
+  }
+
+  notify() {
+    for (const listener of this.listeners) listener();
+  }
+
+  /**
+   * Count a call and its steps as idle until `wait` ends, so that no question waits for them.
+   * @param {Call} call
+   * @param {Promise<unknown>} wait
+   */
+  async hold(call, wait) {
+    for (const held of [call, ...call.around]) held.holds += 1;
+    this.notify();
+    await wait;
+    for (const held of [call, ...call.around]) held.holds -= 1;
   }
 
   /**
@@ -126,6 +153,7 @@ export class CallTracker {
    */
   recordAwait(call) {
     call.isAwaited = true;
+    call.onAwait();
     for (const step of platform.stepContext ? this.listEnclosing() : []) {
       call.dependents.add(step);
       if (call.halt) this.halt(step, call.halt);

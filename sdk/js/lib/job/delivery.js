@@ -179,5 +179,6 @@ export class Delivery {
     if (this.stopReason !== null && reason !== "lease_lost") return;
     this.stopReason = reason;
     this.#controller.abort(new errors.Stopped(reason));
+    this.handlerRun?.calls.notify();
   }
 }

@@ -7,6 +7,8 @@ import * as errors from "../errors.js";
 import { quote } from "../escape.js";
 import { platform } from "../platform.js";
 import { CallPromise, CallTracker } from "./calls.js";
+import { listCauses } from "./error_copies.js";
+import { Failures } from "./failures.js";
 import {
   Ack,
   buildRelease,
@@ -15,9 +17,12 @@ import {
   outcomeOfError,
   outcomeOfResult,
   Reject,
+  Release,
+  Turn,
 } from "./outcomes.js";
 import { Questions } from "./questions.js";
 import { Steps } from "./steps.js";
+import { UnreadAnswers } from "./unread_answers.js";
 
 /**
  * @import { Call } from "./calls.js"
@@ -29,6 +34,9 @@ export const MAX_NAME_LENGTH = 100;
 /** An interrupted handler that still makes calls after this many refusals or seconds may be retrying forever. */
 const MAX_REFUSALS = 1000;
 const MAX_REFUSAL_SECONDS = 1;
+/** How long an interrupted run waits for its running steps, because one of them may hang. */
+const MAX_WAIT_SECONDS = 3600;
+const STOPS_WITH_A_LEASE = [null, "shutdown"];
 
 export function currentDelivery() {
   const delivery = platform.handlerContext.getStore();
@@ -45,13 +53,17 @@ export class HandlerRun {
   isClosed = false;
   /** @type {{error: unknown, outcome?: Outcome, at: number} | null} */
   interruption = null;
-  calls = new CallTracker(() => this.#onChange());
+  calls = new CallTracker();
   #refusals = 0;
   #isAbandoned = false;
+  #takesQuestions = true;
   /** The calls that were not awaited when they failed. */
-  #failures = [];
-  /** execute() sets this to a test for the end of its current wait. */
-  #onChange = () => {};
+  #ignored = [];
+  #usedNames = { step: new Set(), question: new Set() };
+  /** Each of these rejects a suspended call. */
+  #resumptions = [];
+  /** Set once the suspended calls are rejected. */
+  #stopIgnoring = null;
 
   /**
    * @param {Delivery} delivery
@@ -60,6 +72,8 @@ export class HandlerRun {
   constructor(delivery, store) {
     this.delivery = delivery;
     this.store = store;
+    this.unread = new UnreadAnswers(this);
+    this.failures = new Failures(delivery.event, this.unread.read, this.warn.bind(this));
     this.steps = new Steps(this);
     this.questions = new Questions(this);
   }
@@ -79,21 +93,72 @@ export class HandlerRun {
    */
   async execute(handler, outageErrors, log = this.store.log) {
     const ending = await this.#waitForHandler(handler);
-    this.hasHandlerEnded = true;
     const own = ending && !this.interruption ? this.#addOutcome(ending, outageErrors, log) : null;
+    const isFinishing = own?.outcome instanceof Ack || own?.outcome instanceof Turn;
+    if (isFinishing && this.delivery.event.answers && !this.store.ignoresAnswers && !this.questions.pending) {
+      const refusal = await this.unread.waitToComplete();
+      if (refusal && !this.#findIgnored()) this.interrupt(null, refusal);
+    }
+    this.hasHandlerEnded = true;
+    this.calls.notify();
     await this.#waitForSteps();
-    // If this fails, the next run tries it again.
-    if (ending && "error" in ending) await this.steps.forgetUncaught(ending.error).catch(() => {});
+    // Other branches of a handler that has failed can still replay.
+    if (!completes(own) && this.unread.callCount && !this.#isWaiting) await this.store.clock.sleep(0);
+    this.#takesQuestions = false;
+    const ignored = this.#findIgnored();
+    const ended = ignored && completes(own) ? this.#addOutcome(ignored, outageErrors, log) : own;
+    if (this.interruption || this.questions.pending || !completes(ended)) await this.#saveFailures(ended);
     this.isClosed = true;
-    const pending = !this.interruption && this.questions.pending;
+    this.calls.notify();
+    this.#stopIgnoring?.();
+    return this.#applyInterruption(ended, log);
+  }
+
+  /**
+   * Save what the next run needs, after a run that does not complete its event.
+   * @param {(Ending & {outcome: Outcome | null}) | null} own
+   */
+  async #saveFailures(own) {
+    const { interruption, delivery } = this;
+    const { pending } = this.questions;
+    if (own?.outcome && !completes(own) && !interruption) {
+      const causes = listCauses("error" in own ? own.error : own.result);
+      this.failures.askForRetry(causes, null, !pending && delivery.stopReason === null);
+      const awaitsRedrive = !delivery.event.redriven && !this.store.isTest;
+      if (leaseOutcome(own.outcome) instanceof Reject && awaitsRedrive) this.failures.deferUntilRedrive();
+    }
+    if (!STOPS_WITH_A_LEASE.includes(delivery.stopReason)) return;
+    try {
+      await this.steps.saveFailures(Boolean(pending) || interruption?.error instanceof Release);
+    } catch (error) {
+      if (this.#isWaiting) this.interruption = null; // Without its failures, the next run could miss the question.
+      this.interrupt(null, error);
+    }
+  }
+
+  /**
+   * Return what to send. The handler's own outcome cannot undo an interruption.
+   * @param {(Ending & {outcome: Outcome | null}) | null} own
+   * @param {Log} log
+   */
+  #applyInterruption(own, log) {
+    const { pending, redriven } = this.questions;
     // A question that has failed came before the pending one, which would make its failure final.
     const hasFailedQuestion = own?.outcome instanceof Reject && findFailedQuestion(own.error);
-    if (pending && !hasFailedQuestion) return { outcome: buildRelease({ ask: pending }) };
-    let decided = this.interruption ? this.#addOutcome(this.interruption, [], log) : own;
-    const ignored = this.#failures.find(({ call }) => !call.isAwaited);
-    if (ignored && leaseOutcome(decided.outcome) instanceof Ack) decided = this.#addOutcome(ignored, outageErrors, log);
-    const ask = leaseOutcome(decided.outcome) instanceof Reject && this.questions.redriven;
+    if (this.#isWaiting && !hasFailedQuestion) return { outcome: buildRelease({ ask: pending }) };
+    const decided = this.interruption && !this.#isWaiting ? this.#addOutcome(this.interruption, [], log) : own;
+    const ask = leaseOutcome(decided.outcome) instanceof Reject && redriven;
     return ask ? { outcome: buildRelease({ ask }) } : decided;
+  }
+
+  /** Return the failure of a call that nothing has awaited. */
+  #findIgnored() {
+    return this.#ignored.find(({ isAwaited }) => !isAwaited)?.failure;
+  }
+
+  /** Whether a question is the run's first interruption. */
+  get #isWaiting() {
+    return this.questions.pending !== null && (!this.interruption || this.#stopIgnoring !== null);
   }
 
   /**
@@ -105,8 +170,15 @@ export class HandlerRun {
     const { delivery, calls, questions } = this;
     const isStuck = () => (questions.pending !== null || this.#isAbandoned) && calls.isQuiet;
     return new Promise((resolve) => {
-      // The timer lets the code that awaits a finished step start its next one.
-      this.#onChange = () => isStuck() && this.store.clock.sleep(0).then(() => isStuck() && resolve(null));
+      let isWatching = false;
+      calls.listeners.add(() => {
+        // The timer lets the code that awaits a finished step start its next one.
+        if (isStuck()) this.store.clock.sleep(0).then(() => isStuck() && resolve(null));
+        else if (questions.pending !== null && !isWatching) {
+          isWatching = true;
+          this.#freeLocks();
+        }
+      });
       platform.handlerContext
         .run(delivery, async () => handler(delivery))
         .then(
@@ -116,14 +188,44 @@ export class HandlerRun {
     });
   }
 
-  /** Give the unfinished steps of a handler that has ended time to be saved. */
+  /** After a lease, reject the calls that wait for an answer, because a running step may wait for a lock that they hold. */
+  async #freeLocks() {
+    await this.waitUntil(() => this.isClosed, this.store.getGraceSeconds(this.delivery));
+    if (this.isClosed || this.calls.isQuiet || this.interruption || this.delivery.stopReason !== null) return;
+    const error = Object.assign(new Error("The run ends here, and waits for an answer."), { name: "Waiting" });
+    this.#stopIgnoring = platform.ignoreRejection(error);
+    this.interrupt(null, error);
+    for (const reject of this.#resumptions) reject(error);
+  }
+
+  /** Give the unfinished steps of a handler that has ended time to be saved: a lease, or longer after an interruption. */
   async #waitForSteps() {
-    const { calls } = this;
-    const finished = new Promise((resolve) => (this.#onChange = () => calls.isIdle && resolve(null)));
-    if (calls.isIdle) return;
-    await this.store.waitForSteps(this.delivery, finished);
+    const { calls, store, delivery } = this;
+    const waitFor = async (isDone, seconds) => {
+      if (isDone()) return;
+      const finished = new Promise((resolve) => calls.listeners.add(() => isDone() && resolve(null)));
+      await store.waitForSteps(delivery, finished, seconds);
+    };
+    if (this.interruption || this.questions.pending) await waitFor(() => calls.isQuiet, MAX_WAIT_SECONDS);
+    await waitFor(() => calls.isIdle, store.getGraceSeconds(delivery));
     if (calls.isIdle) return;
     for (const { name } of calls.busy) this.warn("A step has outlived its handler, and is not saved", name);
+  }
+
+  /**
+   * Wait for a condition that `calls.notify` announces, but not beyond a stop or `seconds`. Return whether it holds.
+   * @param {() => boolean} isDone
+   * @param {number} seconds
+   */
+  async waitUntil(isDone, seconds) {
+    if (isDone()) return true;
+    const controller = new AbortController();
+    const check = () => (isDone() || this.delivery.stopReason !== null) && controller.abort("ended");
+    this.calls.listeners.add(check);
+    check();
+    await this.store.clock.sleep(Math.min(seconds, MAX_WAIT_SECONDS), controller.signal);
+    this.calls.listeners.delete(check);
+    return isDone();
   }
 
   /**
@@ -144,19 +246,18 @@ export class HandlerRun {
   }
 
   /** @returns {Promise<any>} */
-  step(name, work) {
-    return this.#start(name, this.hasHandlerEnded, (call) => this.steps.run(call, work));
+  step(name, work, skipsFailures = false) {
+    return this.#start(name, this.isClosed, (call) => this.steps.perform(call, work, skipsFailures));
   }
 
   ask(name, to, payload, options) {
-    const promise = this.#start(name, this.isClosed, (call) => this.questions.ask(call, to, payload, options));
+    const promise = this.#start(name, !this.#takesQuestions, (call) => this.questions.ask(call, to, payload, options));
     // Without `await`, the test `decision !== "decline"` would pass.
     const get = () => {
       const error = new TypeError(
         `The question ${quote(String(name))} was not awaited. Write await delivery.ask(...).`,
       );
-      this.interruption ??= { error, at: this.store.clock.now() };
-      throw error;
+      throw this.interrupt(null, error);
     };
     return Object.defineProperty(promise, "decision", { get });
   }
@@ -170,21 +271,25 @@ export class HandlerRun {
   #start(name, isLate, perform) {
     const call = this.calls.begin(name);
     const promise = new CallPromise((resolve, reject) => {
-      (isLate || this.interruption ? this.#refuse(call) : perform(call)).then(resolve, reject);
+      (isLate || this.interruption ? this.refuse(call) : perform(call)).then(resolve, reject);
     });
     promise.onAwait = () => this.calls.recordAwait(call);
     Promise.prototype.then
       .call(promise, null, (error) => {
         if (call.isAwaited || call.halt) return;
-        this.#failures.push({ call, error });
+        call.failure = { error };
+        this.#ignored.push(call);
         this.warn("A step or question failed before the handler awaited it", name, error?.reason ?? error?.message);
       })
       .finally(() => this.calls.end(call));
     return promise;
   }
 
-  /** @param {Call} call */
-  async #refuse(call) {
+  /**
+   * Refuse a call after an interruption, or after the end of the handler.
+   * @param {Call} call
+   */
+  async refuse(call) {
     const { interruption, delivery } = this;
     this.#refusals += 1;
     const isEndless = this.#refusals > MAX_REFUSALS;
@@ -192,39 +297,48 @@ export class HandlerRun {
     if (isEndless || (interruption ? this.isClosed : this.questions.pending)) return this.suspend(call);
     if (interruption) throw this.interrupt(call, interruption.error);
     // The handler has ended, so its own outcome stands.
-    for (const step of call.enclosing) step.isIncomplete = true;
+    this.#takesQuestions = false; // This refusal could be the reason for one.
+    for (const step of call.around) step.isIncomplete = true;
     throw new errors.Stopped(delivery.stopReason ?? "lease_lost");
   }
 
   /**
    * Interrupt the run, and return `error` for the caller to throw.
-   * @param {Call} call
+   * @param {Call | null} call
    * @param {unknown} error
    * @param {Outcome} [outcome] Default: the outcome of a handler that throws `error`.
    */
   interrupt(call, error, outcome) {
     this.interruption ??= { error, outcome, at: this.store.clock.now() };
-    this.calls.halt(call, "interrupted");
+    if (call) this.calls.halt(call, "interrupted");
+    this.calls.notify();
     return error;
   }
 
+  /** @param {Call} call */
+  throwIfStopped(call) {
+    const { stopReason } = this.delivery;
+    if (stopReason !== null || this.isClosed)
+      throw this.interrupt(call, new errors.Stopped(stopReason ?? "lease_lost"));
+  }
+
   /**
-   * Return a promise that never settles, so that no `catch` takes the wait for a failure.
+   * Return a promise that only `freeLocks` settles, so that no `catch` takes the wait for a failure.
    * @param {Call} call
    * @returns {Promise<never>}
    */
   suspend(call) {
     this.calls.halt(call, "waiting");
-    return new Promise(() => {});
+    return new Promise((_, reject) => this.#resumptions.push(reject));
   }
 
   /**
    * Check the name of a step or question, and add it to the names of its kind in this run.
    * @param {Call} call
    * @param {"step" | "question"} kind
-   * @param {Set<string>} usedNames
    */
-  reserveName(call, kind, usedNames) {
+  begin(call, kind) {
+    const usedNames = this.#usedNames[kind];
     const problem = findNameProblem(call.name);
     if (problem) throw this.interrupt(call, new errors.ConfigurationError(`The name of a ${kind} ${problem}`));
     if (usedNames.has(call.name)) {
@@ -234,7 +348,14 @@ export class HandlerRun {
       throw this.interrupt(call, new errors.ConfigurationError(message), new Reject(`name_reused: ${message}`));
     }
     usedNames.add(call.name);
-    for (const step of call.enclosing) step.nameReleases.push(() => usedNames.delete(call.name));
+    call.kind = kind;
+    this.failures.noteCall(call);
+    this.unread.callCount += 1;
+  }
+
+  /** @param {Call[]} calls */
+  releaseNames(calls) {
+    for (const { kind, name } of calls) this.#usedNames[kind]?.delete(name);
   }
 
   warn(summary, name, detail) {
@@ -242,6 +363,8 @@ export class HandlerRun {
     this.store.log.warn(`${summary} event_id=${this.delivery.event.event_id} name=${quote(String(name))}${error}`);
   }
 }
+
+const completes = (ending) => Boolean(ending) && leaseOutcome(ending.outcome) instanceof Ack;
 
 function findNameProblem(name) {
   if (typeof name !== "string") return `must be a string, but its type is ${typeof name}. Pass the name first.`;

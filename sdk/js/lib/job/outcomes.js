@@ -11,6 +11,7 @@ import { checkNames } from "../options.js";
 import { platform } from "../platform.js";
 import { toPublication } from "../publication.js";
 import { fillIn } from "../requests.js";
+import { addErrorClasses, isCopy, listCauses } from "./error_copies.js";
 import { shortenError, TRUNCATED } from "./error_text.js";
 
 /**
@@ -102,6 +103,7 @@ export class Outage extends errors.RestanteError {
 }
 
 restoreNames({ Ack, AttemptFailed, Outage, Reject, Release, Turn });
+addErrorClasses({ ...errors, AttemptFailed, Outage, Reject, Release });
 
 const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 
@@ -269,6 +271,7 @@ function releaseForOutage(error, outageErrors) {
   for (const item of found) {
     if (item instanceof AttemptFailed || item instanceof errors.Stopped) continue;
     if (item instanceof AggregateError) for (const member of item.errors) found.add(member);
+    if (isCopy(item)) continue; // It says nothing about the present.
     if (item instanceof Outage) releases.push(buildOutageRelease(item.reason, item.seconds));
     else if (outageErrors.some((type) => item instanceof type)) releases.push(buildOutageRelease(item, null));
   }
@@ -281,16 +284,6 @@ export function buildOutageRelease(text, seconds) {
   const line = escapeControls(safeString(text).replace(/\s+/g, " ").trim());
   const reason = truncateEnd(line, MAX_OUTAGE_LENGTH) || "No reason was given.";
   return buildRelease({ delaySeconds: wait, outage: { reason } });
-}
-
-/** Return a thrown value, followed by its causes and the members of each AggregateError. */
-export function listCauses(error) {
-  const found = new Set([error]);
-  for (const item of found) {
-    if (item instanceof Error || typeof item?.stack === "string") found.add(item.cause);
-    if (item instanceof AggregateError) for (const member of item.errors) found.add(member);
-  }
-  return [...found];
 }
 
 /**

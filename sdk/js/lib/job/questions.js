@@ -4,7 +4,6 @@ import * as errors from "../errors.js";
 import { quote } from "../escape.js";
 import { copyJson, isSameJson } from "../json.js";
 import { toFields } from "../options.js";
-import { platform } from "../platform.js";
 import { toQuestion } from "../publication.js";
 import { Reject } from "./outcomes.js";
 
@@ -14,13 +13,16 @@ import { Reject } from "./outcomes.js";
  * @import { JsonObject } from "../types.js"
  */
 
+const MAX_ENCLOSING_STEPS = 100;
+
 /** The questions of one run. A question is the `ask` field of a release. */
 export class Questions {
   /** The first question without an answer. */
   pending = null;
   /** A failed question to ask again if the run ends in a Reject. Any later progress makes its failure final. */
   redriven = null;
-  #usedNames = new Set();
+  /** @type {Call[]} */
+  #waiting = [];
   #run;
 
   /** @param {HandlerRun} run */
@@ -28,11 +30,16 @@ export class Questions {
     this.#run = run;
   }
 
+  /** Whether the handler has not awaited a question that has no answer yet. */
+  get isIgnored() {
+    return this.#waiting.some(({ isAwaited }) => !isAwaited);
+  }
+
   /** @param {Call} call */
   async ask(call, to, payload, options) {
     const run = this.#run;
     const { name } = call;
-    run.reserveName(call, "question", this.#usedNames);
+    run.begin(call, "question");
     let question;
     try {
       question = buildQuestion(call, to, payload, options);
@@ -41,12 +48,19 @@ export class Questions {
     }
     run.store.onQuestion?.(question);
     const { answers } = run.delivery.event;
-    if (!Object.hasOwn(answers ?? {}, name)) return this.#wait(call, question);
+    if (!Object.hasOwn(answers ?? {}, name)) {
+      const reading = run.unread.waitToAsk(call);
+      if (reading) await reading;
+      return this.#wait(call, question);
+    }
     const answer = answers[name];
     const change = answer.question === null ? null : describeChange(call, answer, question);
     if (change && answer.redriven) return this.#wait(call, question);
     if (change) throw run.interrupt(call, new Reject(`question_changed: The question ${quote(name)} ${change}`));
-    if (answer.status === "completed" && answer.question !== null) return readAnswer(copyJson(answer));
+    if (answer.status === "completed" && answer.question !== null) {
+      return run.unread.watch(name, readAnswer(copyJson(answer)));
+    }
+    call.onAwait = () => run.unread.markRead([name]);
     if (answer.redriven) this.redriven = question;
     const status = answer.status === "completed" ? "erased" : answer.status;
     const ids = { eventId: answer.event_id, assignmentId: null, questionName: name };
@@ -57,24 +71,16 @@ export class Questions {
    * @param {Call} call
    * @param {JsonObject} question
    */
-  async #wait(call, question) {
-    const run = this.#run;
-    const { stopReason } = run.delivery;
-    if (stopReason !== null) throw run.interrupt(call, new errors.Stopped(stopReason));
-    const isFirst = this.pending === null;
+  #wait(call, question) {
+    this.#run.throwIfStopped(call);
     this.pending ??= question;
-    try {
-      const saving = isFirst && run.steps.keepCaughtErrors();
-      if (saving) await saving;
-    } catch (error) {
-      throw run.interrupt(call, error);
-    }
-    return run.suspend(call);
+    this.#waiting.push(call);
+    return this.#run.suspend(call);
   }
 }
 
 /** @param {Call} call */
-function buildQuestion({ name, enclosing }, to, payload, options) {
+function buildQuestion({ name, parentName, around }, to, payload, options) {
   if (typeof to !== "string" || !isObject(payload)) {
     throw new errors.ConfigurationError(
       `The question ${quote(name)} needs a recipient's name and a payload object. Call ask(name, to, payload).`,
@@ -82,8 +88,9 @@ function buildQuestion({ name, enclosing }, to, payload, options) {
   }
   const refused = ["requirePerson", "timeout", "orderingKey", "idempotencyKey"].find((key) => options?.[key] != null);
   if (refused) throw new errors.ConfigurationError(`delivery.ask() does not take ${refused}. Remove that option.`);
-  const step = platform.stepContext ? enclosing[0]?.name : undefined;
-  return copyJson(toJsonValue(toQuestion({ ...toFields(options), to, payload, name, step }), "ask", MAX_DEPTH + 1));
+  const question = toQuestion({ ...toFields(options), to, payload, name, step: parentName ?? undefined });
+  if (around.length) question.enclosing_steps = around.slice(0, MAX_ENCLOSING_STEPS).map((step) => step.name);
+  return copyJson(toJsonValue(question, "ask", MAX_DEPTH + 1));
 }
 
 /**

@@ -1,83 +1,121 @@
 /** delivery.step(): functions that run once for an event. `delivery.event.steps` holds their results by name. */
-
-import { jsonSize, toJsonValue } from "../encoding.js";
+import { toJsonValue } from "../encoding.js";
 import * as errors from "../errors.js";
 import { quote } from "../escape.js";
 import { checkFunction } from "../handler_options.js";
-import { PROXY_LIMIT } from "../http.js";
 import { copyJson } from "../json.js";
-import { Failures } from "./failures.js";
-import { listCauses, operationOf, Reject } from "./outcomes.js";
+import { platform } from "../platform.js";
+import { listCauses, rebuildError } from "./error_copies.js";
+import { isFailure, PREFIX } from "./failures.js";
+import { operationOf, Reject } from "./outcomes.js";
+import { describeInvalid, describeLimit, describeRefusal, MAX_STEPS } from "./step_results.js";
 
 /**
  * @import { Call } from "./calls.js"
  * @import { HandlerRun } from "./handler_run.js"
- * @import { FinishedStep, SdkError } from "../types.js"
  */
 
-const MAX_STEPS = 1000;
-
-/** The steps of one run. It gives each result to the run's StepStore. */
+/** Runs, saves and replays the steps of one run. It gives each result to the run's StepStore. */
 export class Steps {
-  /** Whether this run has saved a step. */
+  /** Whether this run has saved a result or a row of failures. */
   hasSaved = false;
   #run;
   #delivery;
-  #usedNames = new Set();
   /** The names of the saved and the unfinished steps, which count towards the limit. */
   #countedNames;
-  #caught;
+  #savingFailures = Promise.resolve();
 
   /** @param {HandlerRun} run */
   constructor(run) {
     this.#run = run;
     this.#delivery = run.delivery;
-    this.#countedNames = new Set(Object.keys(run.delivery.event.steps ?? {}));
-    this.#caught = new Failures(run.delivery.event.steps ?? {});
+    this.#countedNames = new Set(
+      Object.keys(run.delivery.event.steps ?? {}).filter((name) => !name.startsWith(PREFIX)),
+    );
   }
 
-  /** @param {Call} call */
-  async run(call, work) {
-    const run = this.#run;
+  /**
+   * Return a step's result. With `skipsFailures`, a saved result hides the earlier failures.
+   * @param {Call} call
+   */
+  async perform(call, work, skipsFailures = false) {
+    const { failures, unread } = this.#run;
     const { name } = call;
-    run.reserveName(call, "step", this.#usedNames);
-    const savedError = this.#caught.findSaved(name);
-    if (savedError) throw this.#fail(call, savedError);
+    this.#run.begin(call, "step");
+    const entry = failures.find(call);
+    if (isFailure(entry) && !(skipsFailures && this.isSaved(name))) {
+      const inside = unread.listInside(name);
+      unread.markRead(inside.filter((question) => entry.after?.includes(question) ?? true));
+      await null; // The calls that are made together with this one do not follow its error.
+      throw this.#fail(call, rebuildError(entry));
+    }
     try {
       checkFunction(`The second argument of the step ${quote(name)}`, work);
-      if (!this.#isSaved(name)) await this.#prepare(name);
-      // A resumed lease comes with the server's steps.
-      if (this.#isSaved(name)) return this.#readSaved(name);
-      if (run.interruption) throw run.interruption.error;
-      this.#throwIfStopped();
     } catch (error) {
-      throw run.interrupt(call, error);
+      throw this.#run.interrupt(call, error);
     }
-    const result = await this.#callFunction(call, work);
-    await this.#save(name, result).catch((error) => Promise.reject(run.interrupt(call, error)));
-    return this.#readSaved(name);
-  }
-
-  #isSaved(name) {
-    return Object.hasOwn(this.#delivery.event.steps ?? {}, name);
-  }
-
-  #readSaved(name) {
+    if (!this.isSaved(name)) await this.#prepare(call, entry.retry ?? []);
+    // A resumed lease comes with the server's steps.
+    if (!this.isSaved(name)) {
+      const result = await this.#callFunction(call, work);
+      await unread.waitToFinish(call);
+      await this.#interrupting(call, () => this.#saveResult(name, result));
+    }
+    failures.keep([name, ...this.#listInnerSteps(call)]);
+    unread.markRead(unread.listInside(name));
     return copyJson(this.#delivery.event.steps[name]);
   }
 
-  async #prepare(name) {
-    const { store, calls } = this.#run;
-    if (this.#countedNames.add(name).size > MAX_STEPS) throw new Reject(describeLimit(name));
-    // A shutdown could cut off a new step, so the handler stops between two steps.
-    if (store.isStopping && !calls.running.size) this.#delivery.stop("shutdown");
-    this.#throwIfStopped();
-    await store.prepare(this.#delivery);
+  isSaved(name) {
+    return Object.hasOwn(this.#delivery.event.steps ?? {}, name);
   }
 
-  #throwIfStopped() {
-    const { stopReason } = this.#delivery;
-    if (stopReason !== null || this.#run.isClosed) throw new errors.Stopped(stopReason ?? "lease_lost");
+  /** Save the next row of failures, if there is one. After an error, no further row is saved, so the log has no gap. */
+  saveFailures(hasEnded = false) {
+    this.#savingFailures = this.#savingFailures.then(() => {
+      const row = this.#run.failures.takeRow(hasEnded);
+      return row ? this.#save(row.name, copyJson(row.result)) : undefined;
+    });
+    return this.#savingFailures;
+  }
+
+  /**
+   * Wait until a new step may start.
+   * @param {Call} call
+   * @param {string[]} retryAfter
+   */
+  async #prepare(call, retryAfter) {
+    const run = this.#run;
+    const { store, calls, failures, questions } = run;
+    if (run.hasHandlerEnded) {
+      run.releaseNames([call]);
+      await run.refuse(call);
+    }
+    // A shutdown could cut off a new step, so the handler stops between two steps.
+    if (store.isStopping && !calls.running.size) this.#delivery.stop("shutdown");
+    await run.unread.waitToStart(call, retryAfter);
+    await this.#interrupting(call, async () => {
+      if (this.#countedNames.add(call.name).size > MAX_STEPS) throw new Reject(describeLimit(call.name));
+      run.throwIfStopped(call);
+      await (failures.isUnsaved(call.name) ? this.saveFailures() : this.#savingFailures);
+      await store.prepare(this.#delivery);
+      if (run.interruption) throw run.interruption.error;
+      run.throwIfStopped(call);
+    });
+    if (questions.isIgnored) await run.suspend(call); // The answer may forbid this step.
+  }
+
+  /**
+   * Run the SDK's own part of a step, in which every error interrupts the run.
+   * @param {Call} call
+   * @param {() => unknown} work
+   */
+  async #interrupting(call, work) {
+    try {
+      await work();
+    } catch (error) {
+      throw this.#run.interrupt(call, error);
+    }
   }
 
   /** @param {Call} call */
@@ -86,46 +124,76 @@ export class Steps {
     run.questions.redriven = null;
     let result;
     try {
-      result = await run.calls.runFunction(call, work);
+      result = await run.calls.runFunction(call, () => this.#awaitWithInnerCalls(call, work));
     } catch (error) {
-      if (call.halt === "waiting") return run.suspend(call);
+      if (call.halt === "waiting" && !run.interruption) return run.suspend(call);
       // A library may report an abort with any error.
       if (this.#delivery.stopReason !== null) run.interrupt(call, new errors.Stopped(this.#delivery.stopReason));
       throw this.#fail(call, error);
     }
-    if (call.halt === "waiting") return run.suspend(call);
+    if (call.halt === "waiting" && !run.interruption) return run.suspend(call);
     if (call.halt) throw run.interruption.error;
     if (call.isIncomplete) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
     return result;
   }
 
   /**
-   * Let the handler call a failed step again, with the calls in its function. Return `error`.
+   * Return a function's result once the calls that it has not awaited have ended, or throw the error of such a call.
+   * After the error of an inner step, give its siblings time to end, as after a handler.
    * @param {Call} call
    */
-  #fail({ name, nameReleases }, error) {
-    if (!operationOf(error)) this.#caught.record(name, error);
-    this.#usedNames.delete(name);
-    if (!this.#isSaved(name)) this.#countedNames.delete(name);
-    for (const release of nameReleases) release();
+  async #awaitWithInnerCalls(call, work) {
+    const run = this.#run;
+    const listInner = () => (platform.stepContext ? call.inner : []);
+    const isBusy = (inner) => run.calls.busy.has(inner);
+    try {
+      const result = await work();
+      const forgotten = listInner().filter(({ isAwaited }) => !isAwaited);
+      await run.waitUntil(() => !forgotten.some(isBusy), Infinity);
+      const failed = forgotten.find(({ failure, isAwaited }) => failure && !isAwaited);
+      if (!failed) return result;
+      failed.isAwaited = true;
+      throw failed.failure.error;
+    } catch (error) {
+      const hasSiblings = listInner().length > 0 && run.failures.findSteps(listCauses(error)).length > 0;
+      const { clock } = run.store;
+      const deadline = clock.now() + run.store.getGraceSeconds(this.#delivery);
+      while (hasSiblings && !call.halt) {
+        await clock.sleep(0); // The code that awaits a finished call can make its next one.
+        const isQuiet = () => !listInner().some(isBusy);
+        if (isQuiet() || !(await run.waitUntil(isQuiet, deadline - clock.now()))) break;
+      }
+      throw error;
+    }
+  }
+
+  /**
+   * Note a call that has thrown `error`, and return that. The handler can call it again, with the calls inside it.
+   * @param {Call} call
+   */
+  #fail(call, error) {
+    const { failures, unread, questions, interruption } = this.#run;
+    // The SDK's own error can have caused this one, such as by closing a connection.
+    if (!interruption && !call.isIncomplete) {
+      const causes = listCauses(error);
+      // Without AsyncLocalStorage, only its error shows that a call was inside this one.
+      const failed = platform.stepContext ? [] : failures.findSteps(causes);
+      const inner = call.inner.map(({ name }) => name).filter((name) => failed.includes(name));
+      failures.askForRetry(causes, new Set([...this.#listInnerSteps(call), ...inner]), true);
+      const open = questions.pending ? [questions.pending.name] : [];
+      failures.record(call, error, [...unread.listReached(call.name), ...open]);
+    }
+    this.#run.releaseNames([call, ...call.inner]);
+    if (!this.isSaved(call.name)) this.#countedNames.delete(call.name);
     return error;
   }
 
-  /** Save the errors that steps have thrown so far, because a question follows. Return null if there are no new ones. */
-  keepCaughtErrors() {
-    const step = this.#caught.keep(this.#delivery.event.steps ?? {});
-    return step && this.#save(step.name, step.result);
+  /** @param {Call} call */
+  #listInnerSteps({ inner }) {
+    return platform.stepContext ? inner.filter(({ kind }) => kind === "step").map(({ name }) => name) : [];
   }
 
-  /** Let a retry repeat the steps whose saved errors have left the handler as `error`. */
-  async forgetUncaught(error) {
-    const step = this.#caught.forget(listCauses(error), Object.values(this.#delivery.event.answers ?? {}));
-    if (step) await this.#save(step.name, step.result);
-  }
-
-  async #save(name, returned) {
-    const { store, questions, isClosed } = this.#run;
-    if (isClosed) this.#throwIfStopped();
+  async #saveResult(name, returned) {
     let result;
     try {
       // Its fields would be saved as a plain object, which completes the event when the handler returns it.
@@ -134,18 +202,24 @@ export class Steps {
     } catch (error) {
       throw this.#reject(name, describeInvalid(name, error), error);
     }
+    await this.saveFailures(); // The result may belong to their fallback.
+    await this.#save(name, result);
+    this.#delivery.earlierReleases = 0;
+    this.#run.questions.redriven = null;
+  }
+
+  async #save(name, result) {
+    const { store, isClosed } = this.#run;
     let isStored;
     try {
-      isStored = await store.save(this.#delivery, { name, result });
+      isStored = !isClosed && (await store.save(this.#delivery, { name, result }));
     } catch (error) {
       if (!(error instanceof errors.ApiError)) throw error;
       throw this.#reject(name, describeRefusal({ name, result }, error), error);
     }
-    if (!isStored) this.#throwIfStopped();
+    if (!isStored) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
     this.hasSaved = true;
-    this.#delivery.earlierReleases = 0;
-    questions.redriven = null;
-    if (this.#isSaved(name)) return;
+    if (this.isSaved(name)) return;
     const { event } = this.#delivery;
     event.steps ??= {};
     // An assignment would not store the name __proto__.
@@ -157,43 +231,4 @@ export class Steps {
     this.#run.warn("A step's result cannot be saved", name, cause?.message);
     return new Reject(reason);
   }
-}
-
-const describeLimit = (name) =>
-  `step_invalid: The step ${quote(name)} exceeds the limit, because an event can have at most 1,000 steps. ` +
-  "Do more work in each step, or split the work into several events.";
-
-/** Return the reason of the rejection for a result that is not JSON. It omits the keys that `error` names. */
-function describeInvalid(name, error) {
-  const kind = / is (of type \w+|NaN|-?Infinity), which JSON cannot represent\.[^.]+\.$/.exec(error?.message)?.[1];
-  return (
-    `step_invalid: The result of the step ${quote(name)} is not valid JSON${kind ? `, because a value is ${kind}` : ""}. ` +
-    "Return only objects, arrays, strings, finite numbers, booleans and null. The agent's log has the details."
-  );
-}
-
-/**
- * Return the reason of the rejection for a step to which the server responded with `error`.
- * @param {FinishedStep} step
- * @param {SdkError} error
- */
-function describeRefusal({ name, result }, error) {
-  if (error.errors?.some(({ pointer }) => pointer === "/step/name")) return describeLimit(name);
-  if (!(error instanceof errors.PayloadTooLarge)) {
-    return (
-      `step_invalid: The server refused the step ${quote(name)} (${error.slug}). Return a simpler result, or store ` +
-      "it elsewhere and return its URL. The agent's log has the details."
-    );
-  }
-  // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
-  const bytes = error.member("pointer") && error.member("limit_bytes");
-  const limit = bytes ? `${bytes} bytes` : "8 MiB";
-  const cause =
-    error.slug === PROXY_LIMIT
-      ? "A proxy refuses requests of that size."
-      : `Together with the event's other steps, questions and answers, it can have ${limit}.`;
-  return (
-    `step_too_large: The result of the step ${quote(name)} has ${jsonSize(result)} bytes. ${cause} ` +
-    "Return a smaller result, or store it elsewhere and return its URL."
-  );
 }

@@ -35,11 +35,12 @@ def is_in_task() -> bool:
     return False
 
 
-def is_cancelling() -> bool:
-    """Return whether the current task of asyncio has been cancelled, even if it has caught that."""
+def find_asyncio_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop of the caller's task, or None unless that is a task of asyncio."""
     with suppress(RuntimeError):
-        return bool((task := asyncio.current_task()) and task.cancelling())
-    return False
+        if task := asyncio.current_task():
+            return task.get_loop()
+    return None
 
 
 def call_in_task(function: Callable[[], None]) -> None:

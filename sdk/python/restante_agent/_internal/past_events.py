@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -67,10 +68,19 @@ def _parse(text: str | bytes) -> object:
 
 def _find_later_work(log: list[dict[str, Any]], from_step: str) -> set[tuple[str, str]]:
     """Return the kinds and names from a step onward. It starts with a question that it has asked."""
-    names = [entry["name"] for entry in log if entry["kind"] == "step"]
+    names = [entry["name"] for entry in log if entry["kind"] in ("step", "failure")]
     if from_step not in names:
-        choices = ", ".join(map(repr, names))
+        choices = ", ".join(map(repr, dict.fromkeys(names)))
         remedy = f"Use one of: {choices}." if names else "It has saved none."
         raise ValueError(f"from_step is {from_step!r}, but the event has no such step. {remedy}")
-    steps = [entry["name"] if entry["kind"] == "step" else entry["step"] for entry in log]
-    return {(entry["kind"], entry["name"]) for entry in log[steps.index(from_step) :]}
+    has_result = any(entry["kind"] == "step" and entry["name"] == from_step for entry in log)
+
+    def is_start(entry: dict[str, Any]) -> bool:
+        if entry["kind"] == "question":
+            return from_step in (entry["step"], *entry.get("enclosing_steps", ()))
+        return bool(entry["name"] == from_step and (entry["kind"] == "step" or not has_result))
+
+    return {
+        ("step", entry["saved_as"]) if "saved_as" in entry else (entry["kind"], entry["name"])
+        for entry in dropwhile(lambda entry: not is_start(entry), log)
+    }

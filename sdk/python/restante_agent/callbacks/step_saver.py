@@ -16,7 +16,7 @@ from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncClient, Client, run_blocking
 from restante_agent.job import outcomes
 from restante_agent.job.delivery import RunningDelivery
-from restante_agent.job.steps import Job, StepStore
+from restante_agent.job.store import StepStore, Work
 from restante_agent.types import RenewResult, Step, StopReason
 from restante_agent.types.outcomes import Outage, Release
 
@@ -25,9 +25,9 @@ _MIN_TIMEOUT_SECONDS = 2.0
 
 
 class CallbackStepSaver(StepStore):
-    """The store of one request. Its jobs block a thread of their own.
+    """The store of one request. Its saves each block a thread of their own.
 
-    After a saved step and half of the request's time, it hands the event back instead of starting
+    After a saved or failed step and half of the request's time, it hands the event back instead of starting
     a step that the timeout could cut off. The next request continues with all of its time.
     """
 
@@ -38,13 +38,17 @@ class CallbackStepSaver(StepStore):
         self._deadline, self._has_access, self._has_saved = deadline, False, False
 
     def is_ready(self, delivery: RunningDelivery) -> bool:
-        return self._has_access and delivery.lease_remaining_ms > 0 and not self._must_hand_back()
+        return (
+            self._has_access
+            and delivery.lease_remaining_ms > 0
+            and not self._must_hand_back(delivery)
+        )
 
     async def prepare(self, delivery: RunningDelivery) -> None:
         if not delivery.lease_remaining_ms:
             delivery.stop(StopReason.TIMEOUT)
             return
-        if self._must_hand_back():
+        if self._must_hand_back(delivery):
             raise Release(delay_seconds=0)
         try:
             # No lease has generation 0, so this changes nothing. Only the event's own agent is told
@@ -79,12 +83,12 @@ class CallbackStepSaver(StepStore):
     def get_grace_seconds(self, delivery: RunningDelivery) -> float:
         return delivery.lease_remaining_ms / 2000  # The response must not be late.
 
-    def start(self, job: Job) -> None:
+    def start(self, work: Work) -> None:
         run = copy_context().run
-        Thread(target=lambda: run(run_blocking, job()), daemon=True, name="restante").start()
+        Thread(target=lambda: run(run_blocking, work()), daemon=True, name="restante").start()
 
-    def _must_hand_back(self) -> bool:
-        return self._has_saved and self._deadline.is_half_over
+    def _must_hand_back(self, delivery: RunningDelivery) -> bool:
+        return (self._has_saved or delivery.has_new_failure) and self._deadline.is_half_over
 
     def _renew(self, delivery: RunningDelivery, generation: int, **fields: Any) -> RenewResult:
         # Give up in time to report an outage. A timeout of the callback could use an attempt.

@@ -8,22 +8,26 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from threading import Lock
 from typing import Any, NamedTuple, NoReturn
 from weakref import WeakKeyDictionary
 
 from restante_agent.errors import AskFailed
 from restante_agent.job.delivery import RunningDelivery
-from restante_agent.job.failures import describe_error, rebuild_error
-from restante_agent.job.steps import MAX_NAME_LENGTH
+from restante_agent.job.error_copies import rebuild_error
+from restante_agent.job.state import MAX_NAME_LENGTH
+from restante_agent.job.step_results import ResultFormat
 from restante_agent.types import RunReport
 from restante_agent.types.outcomes import Reject
 
 Function = Callable[[], Awaitable[Any]]
+
+_APPROVAL = re.compile(r":tool:\d+\.")
 
 
 class Verdict(NamedTuple):
@@ -40,7 +44,6 @@ class _Series:
     count: int = 0
     is_running: bool = False
     failed_runs: str = ""
-    unsaved_errors: dict[str, Any] = field(default_factory=dict)
 
 
 _series: WeakKeyDictionary[RunningDelivery, dict[object, _Series]] = WeakKeyDictionary()
@@ -52,7 +55,7 @@ async def start_run(
     delivery: RunningDelivery, agent_name: str, approvals: str
 ) -> AsyncIterator[AgentRun]:
     """Count the block as the next run of an agent. `approvals` is the inbox for its questions."""
-    step = delivery.interruptions.current_step
+    step = delivery.job.calls.current_step
     with _lock:
         series = _series.setdefault(delivery, {}).setdefault((step, agent_name), _Series())
         overlaps, series.is_running = series.is_running, True
@@ -67,11 +70,10 @@ async def start_run(
     # If a failed run succeeds in a replay, the handler can start other runs after it.
     number = f"#{series.count}{series.failed_runs}" if series.count > 1 else ""
     prefix = f"{step.name}/{agent_name}{number}" if step else f"{agent_name}{number}"
-    run = AgentRun(delivery, prefix, approvals, series.unsaved_errors)
+    run = AgentRun(delivery, prefix, approvals)
     try:
         yield run
         await run.end_tools(cancel=True)
-        await run.save_errors()
     except BaseException as error:
         series.failed_runs += f"!{series.count}"
         await run.end_tools(cancel=isinstance(error, asyncio.CancelledError))
@@ -82,7 +84,7 @@ async def start_run(
 
 async def refuse(delivery: RunningDelivery, reason: str) -> NoReturn:
     """Move the event to quarantine, whatever the framework or the handler does with the exception."""
-    await delivery.interruptions.interrupt(Reject(f"not_durable: {reason}"), is_async=True)
+    await delivery.job.calls.interrupt(Reject(f"not_durable: {reason}"), is_async=True)
 
 
 class AgentRun:
@@ -93,21 +95,18 @@ class AgentRun:
 
     """
 
-    def __init__(
-        self, delivery: RunningDelivery, prefix: str, approvals: str, unsaved_errors: dict[str, Any]
-    ) -> None:
+    def __init__(self, delivery: RunningDelivery, prefix: str, approvals: str) -> None:
         self.delivery, self.turn = delivery, 0
         self._prefix, self._approvals = prefix, approvals
         self._finished: Counter[str] = Counter()
-        self._unsaved_errors = unsaved_errors
-        self._saved_errors: dict[str, Any] = {}
+        self._failed: list[str] = []
         self._tools: list[asyncio.Task[Any]] = []
-        self._step = delivery.interruptions.current_step
+        self._step = delivery.job.calls.current_step
 
     @property
     def is_in_call(self) -> bool:
         """Whether the caller is inside one of this run's calls, and so a part of that step."""
-        return self.delivery.interruptions.current_step is not self._step
+        return self.delivery.job.calls.current_step is not self._step
 
     def locate_tool(self, position: int | str, tool_name: str) -> str:
         """Return the place of the tool call at a position in the model's latest response."""
@@ -115,11 +114,12 @@ class AgentRun:
 
     async def call_model(self, function: Function) -> Any:
         """Return the JSON of the next model call. A retry or a fallback model takes the same place."""
-        place = f"model:{self.turn + 1}"
-        self._unsaved_errors.pop(self._name(place), None)
         await self.end_tools(cancel=True)
-        await self.save_errors()
-        response = await self.call(place, function)
+        response = await self.call(f"model:{self.turn + 1}", function)
+        with (
+            self.delivery.job.calls.lock
+        ):  # The response rests on the errors that the model has seen.
+            self.delivery.job.state.failures.keep(self._failed)
         self.turn += 1
         return response
 
@@ -132,9 +132,12 @@ class AgentRun:
         return await asyncio.shield(task)
 
     async def end_tools(self, *, cancel: bool) -> None:
-        """Wait for the tools that the framework has abandoned, or cancel them."""
+        """Cancel the tools that the framework has abandoned, at once or after the job's usual wait."""
         tools, self._tools = self._tools, []
-        for task in tools if cancel else ():
+        job = self.delivery.job
+        if tools and not cancel:
+            await asyncio.wait(tools, timeout=job.calls.get_wait_seconds())
+        for task in tools:
             task.cancel()
         await asyncio.gather(*tools, return_exceptions=True)
 
@@ -143,29 +146,31 @@ class AgentRun:
         earlier = self._finished[place]
         name = self._name(f"{place}#{earlier + 1}" if earlier else place)
 
+        job, event = self.delivery.job, self.delivery.event
+
         async def call_function() -> dict[str, Any]:
+            if not self._finished:  # A renamed agent would repeat what it has done.
+                approvals = list(filter(_APPROVAL.search, job.state.unread.list_unsaved()))
+                action = f"start the agent run {self._prefix!r}"
+                await job.state.unread.wait(approvals, action, is_async=True)
             return {"result": await function()}
 
-        try:
-            saved = self._saved_errors.get(name) or await self.delivery.step(name, call_function)
-        except Exception as error:
-            self._unsaved_errors[name] = describe_error(error)
-            raise
-        self._unsaved_errors.pop(name, None)
-        if "error" in saved:
-            self._saved_errors[name] = saved
+        saved = job.steps.saved.get(name)
+        if saved and name in (event.answers or ()):  # Its rule may no longer ask for approval.
+            job.state.unread.mark_read([name])
+        if saved and "error" in saved:  # Stored events can have an error as a result.
             raise rebuild_error(saved["error"])
+        try:
+            is_model = place.startswith("model:")
+            # A framework that has retried a model may not recognize the copies of its errors.
+            saved = await job.steps.perform(
+                name, call_function, ResultFormat(name), is_async=True, skips_failures=is_model
+            )
+        except Exception:
+            self._failed.append(name)
+            raise
         self._finished[place] += 1
         return saved["result"]
-
-    async def save_errors(self) -> None:
-        """Save the errors that the agent has gone on after, as the results of their calls.
-
-        Otherwise, a replay could succeed there, and then no longer fit the calls that follow.
-        """
-        while self._unsaved_errors:
-            name, error = self._unsaved_errors.popitem()
-            await self.delivery.step(name, {"error": error}.copy)
 
     def report(self, input_tokens: int, output_tokens: int, cost_usd: float | None = None) -> None:
         """Add a new model call to the run report. Call this in its step, which then carries it."""

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, Unpack, cast, overloa
 from restante_agent import _json
 from restante_agent._internal.checks import check_seconds
 from restante_agent._internal.clock import elapsed_seconds
-from restante_agent._internal.handler_context import current_handler
+from restante_agent._internal.handler_context import HandlerContext, current_handler
 from restante_agent.errors import Stopped
-from restante_agent.job.interruptions import Interruptions
-from restante_agent.job.steps import Steps, StepStore
+from restante_agent.job.job import Job
+from restante_agent.job.store import StepStore
 from restante_agent.types import (
     Answer,
     ClaimedEvent,
@@ -23,7 +23,6 @@ from restante_agent.types import (
     StopReason,
 )
 from restante_agent.types.claims import wrap_progress
-from restante_agent.types.outcomes import Waiting
 
 JsonValue: TypeAlias = str | int | float | bool | dict[str, Any] | list[Any] | None
 T = TypeVar("T")
@@ -58,7 +57,7 @@ class Delivery:
         self._first_generation = event.claim_generation
         self._lock = Lock()
         self._stop_event: Event | None = None  # Created on demand, because few handlers wait.
-        self._steps: Steps | None = None  # Also created on demand.
+        self._job: Job | None = None  # Also created on demand.
         self._step_store: StepStore | None = None
         self._has_ended = False
 
@@ -134,8 +133,8 @@ class Delivery:
         if not self.stopped:
             return
         error = Stopped(str(self.stop_reason))
-        if self._steps is not None and self._steps.interruptions.current_step:
-            self._steps.interruptions.record(error)
+        if self._job is not None and self._job.calls.current_step:
+            self._job.calls.record(error)
         raise error
 
     def report(self, progress: object) -> None:
@@ -197,8 +196,8 @@ class Delivery:
         Args:
             name: From 1 to 100 characters, and unique in a run. An event can have 1,000 steps.
             function: Takes no arguments. In async code, it may be async or return a coroutine. If
-                it raises an exception, nothing is saved, and the name can be used again. But if a new
-                question follows, later runs get a copy of that exception from the same call.
+                it raises an exception, the name can be used again. If the handler goes on after that
+                exception, later runs get a copy of it from the same call.
             result_type: A type that Pydantic 2 validates the result as, before it is saved.
 
         Returns:
@@ -210,12 +209,13 @@ class Delivery:
             ValueError: The name is invalid or already used. Or the new result is not a valid
                 `result_type`, which counts as an exception of the function.
             Stopped: The handler should stop, so the function was not called, or the lease was lost.
-            Reject: The result cannot be saved or no longer fits, or the event has reached a limit.
+            Reject: The result cannot be saved or no longer fits, the event has reached a limit, or
+                this run has not read a refusal.
             Release: A `Receiver` hands the event back, to continue in a new request.
             Outage: A `Receiver` lacks the agent's credentials, or cannot reach the server.
 
         """
-        return self._get_steps().run(name, function, result_type)
+        return self._get_job().steps.run(name, function, result_type)
 
     def ask(self, name: str, to: str, payload: object, **fields: Unpack[PublishOptions]) -> Answer:
         """Ask a person or an agent once for this event, and return the answer.
@@ -241,23 +241,24 @@ class Delivery:
             AskFailed: The question is quarantined, cancelled, expired or erased. Unless the handler
                 catches this, the event moves to quarantine.
             Waiting: There is no answer yet. The event waits even if the handler catches this.
-            Reject: An earlier run has asked something else under this name.
+            Reject: An earlier run has asked something else under this name, or this run has not
+                read a refusal.
             TypeError: An argument has the wrong type.
             ValueError: The name is invalid or already used.
 
         """
-        answer: Answer = self._get_steps().ask(name, to, payload, fields)
+        answer: Answer = self._get_job().questions.ask(name, to, payload, fields)
         return answer
 
-    def _get_steps(self) -> Steps:
-        if self._has_ended or self._step_store is None:
-            raise Stopped(str(self.stop_reason or StopReason.LEASE_LOST))
+    def _get_job(self) -> Job:
         with self._lock:
-            if self._steps is None:
-                self._steps = Steps(self, self._step_store)
+            if self._job is None:
+                if self._has_ended or self._step_store is None:
+                    raise Stopped(str(self.stop_reason or StopReason.LEASE_LOST))
+                self._job = Job(cast("RunningDelivery", self), self._step_store)
                 if self.stop_reason is not None:
-                    self._steps.interruptions.end_waits()
-            return self._steps
+                    self._job.calls.stop(self.stop_reason)
+            return self._job
 
     def _store_progress(self, progress: Mapping[str, Any]) -> None:
         self.progress = progress
@@ -294,14 +295,14 @@ class RunningDelivery(Delivery):
         super().__init__(event)
         self.unsent_progress: Mapping[str, Any] | None = None
         self.sent_run: RunReport | None = None
-        self.has_failed_question = False  # An `AskFailed` of `ask` has left the handler.
-        self.uncaught: list[object] = []  # The exception that has left the handler, and its causes.
+        self.context: HandlerContext | None = None  # `HandlerRun` sets it.
+        self.must_read_answers = True  # Whether a refusal must be read with `ask`.
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
         claims_without_progress = event.claim_generation - event.saved_generation
         self.earlier_releases = max(0, claims_without_progress - event.attempts)
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000
-        self._listeners: list[Callable[[StopReason], None]] = []
+        self._listeners: list[Callable[[StopReason], object]] = []
 
     def _store_progress(self, progress: Mapping[str, Any]) -> None:
         self.progress = self.unsent_progress = progress
@@ -333,33 +334,33 @@ class RunningDelivery(Delivery):
     @property
     def waits_for_steps(self) -> bool:
         """Whether the handler's steps only wait for the server."""
-        return self._steps is not None and self._steps.is_waiting
+        return self._job is not None and self._job.steps.is_waiting
 
     @property
-    def interruptions(self) -> Interruptions:
-        """The running steps, and the means to interrupt them. Raises Stopped after the handler."""
-        return self._get_steps().interruptions
+    def has_new_failure(self) -> bool:
+        """Whether a step's function has failed in this run."""
+        return self._job is not None and self._job.state.failures.has_new
+
+    @property
+    def job(self) -> Job:
+        """The run's steps and questions."""
+        return self._get_job()
+
+    @property
+    def started_job(self) -> Job | None:
+        """`job`, or None if nothing has needed it."""
+        return self._job
 
     @property
     def interruption(self) -> BaseException | None:
         """The exception with which the SDK has interrupted the run, or None."""
-        return self._steps.interruptions.cause if self._steps else None
+        return self._job.calls.cause if self._job else None
 
-    @property
-    def question_to_repeat(self) -> Waiting | None:
-        """The failed question that a redrive lets this run ask again, or None."""
-        return self._steps.question_to_repeat if self._steps else None
-
-    def check_steps_awaited(self) -> None:
-        """Raise TypeError if the handler has forgotten to await a step or a question."""
-        if self._steps is not None:
-            self._steps.check_awaited()
-
-    async def end_steps(self, *, is_async: bool) -> None:
-        """Refuse further steps, and wait until those that have started are saved."""
-        self._has_ended = True
-        if self._steps is not None:
-            await self._steps.finish(self.uncaught, is_async=is_async)
+    def end(self) -> Job | None:
+        """Return `started_job` for the last time, because the handler has ended."""
+        with self._lock:
+            self._has_ended = True
+            return self._job
 
     def record_step(self, renewed: RenewResult, run: RunReport | None) -> None:
         """Apply the response to a step that was sent with `run`. It can forgive earlier failures."""
@@ -368,7 +369,7 @@ class RunningDelivery(Delivery):
         if attempts and (attempts, limit) != (self.event.attempts, self.event.max_attempts):
             self.event = replace(self.event, attempts=attempts, max_attempts=limit)
 
-    def on_stop(self, listener: Callable[[StopReason], None]) -> None:
+    def on_stop(self, listener: Callable[[StopReason], object]) -> None:
         """Call `listener` once when the handler should stop, or now if it already should."""
         with self._lock:
             if self.stop_reason is None:
@@ -386,8 +387,8 @@ class RunningDelivery(Delivery):
             listeners, self._listeners = self._listeners, []
         if self._stop_event is not None:
             self._stop_event.set()
-        if self._steps is not None:
-            self._steps.interruptions.end_waits()
+        if self._job is not None:
+            self._job.calls.stop(reason)
         for listener in listeners:
             listener(reason)
 

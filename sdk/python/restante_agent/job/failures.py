@@ -1,103 +1,256 @@
-"""Repeat the errors of steps that a handler has caught before it asked a question.
+"""The first rule: a step whose error was caught runs again only if the handler asks for a retry.
 
-An answer runs the handler again. If such a step then called its function and succeeded, the handler
-would skip the question, and could do what a person has declined. So the errors are saved, as a step
-of the SDK's own, and the same calls raise them again.
+Otherwise, a later run could succeed there and take another path. It would do both a step and its
+fallback, or skip a question. So each call that did not return is saved, and later runs get a copy.
+
+The event keeps a log of rows named ``restante:caught-errors-1`` and so on. A row replaces the entries
+of some step names, which have one entry for each call. Besides `describe_error`, an entry can have:
+
+    cancelled   The call was cancelled. `by` is the step whose error has caused that.
+    step        The step in whose function the call was.
+    answers     How many answers the event had.
+    after       The open question, and the refusals and inner answers that the run had read.
+    next        The call that followed directly, which shows how the handler went on.
+    on_redrive  The entries that replace those of this name once the event is redriven.
+    retry       The questions that a retry waits for. With no other field, the entry is no failure.
 """
 
 from __future__ import annotations
 
-import sys
-from collections import defaultdict
-from collections.abc import Collection, Mapping
-from contextlib import suppress
-from functools import reduce
+from asyncio import CancelledError
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
-from restante_agent import _json
-from restante_agent.types import SavedAnswer, Step
+from restante_agent._internal.logs import log
+from restante_agent.errors import AskFailed
+from restante_agent.job.calls import Call
+from restante_agent.job.error_copies import LackingAttributeError, describe_error, is_partial
+from restante_agent.types import ClaimedEvent, Step
+from restante_agent.types.outcomes import Outage, Reject, Release
 
-_PREFIX = "restante:caught-errors-"
-_MAX_TEXT_LENGTH = 10_000
+PREFIX = "restante:caught-errors-"
+MAX_ROWS = 5_000
+_MAX_LENGTH, _SHORT_LENGTH, _MAX_LONG_ENTRIES = 10_000, 500, 100
+"""Later errors are shortened further, so that a failing batch leaves room for results."""
+_STRAYED = (
+    "A step is not retried, because the handler treats the copy of its error unlike the original."
+    " Catch the original inside the step. step=%s"
+)
+
+Entry = dict[str, Any]
 
 
-class CaughtErrors:
-    """The errors of each step's calls, in this run and as the event has saved them."""
+@dataclass(slots=True)
+class _Failure:
+    """A call that did not return in this run. `position` is how many answers the run had read."""
 
-    def __init__(self, steps: Mapping[str, Any]) -> None:
-        self._count = 0
-        self._saved: dict[str, list[Any]] = {}
-        self._raised: dict[str, list[Exception]] = defaultdict(list)
-        while changes := steps.get(f"{_PREFIX}{self._count + 1}"):
-            self._apply(changes)
+    name: str
+    error: BaseException
+    entry: Entry
+    position: int
+    is_final: bool = False
 
-    def raise_saved(self, name: str) -> None:
-        """Raise the saved error of this call of a step, if it has one."""
-        for described in self._saved.get(name, [])[len(self._raised.get(name, ())) :]:
-            raise rebuild_error(described)
 
-    def record(self, name: str, error: Exception) -> None:
-        """Note that a call of a step has raised `error`."""
-        self._raised[name].append(error)
+class Failures:
+    """The failed calls of an event. The caller holds the run's lock.
 
-    def keep(self, finished: Collection[str]) -> Step | None:
-        """Return the step to save before a question, or None if no unfinished step has a new error."""
-        changes = {
-            name: [*saved, *map(describe_error, raised[len(saved) :])]
-            for name, raised in list(self._raised.items())
-            if name not in finished and len(raised) > len(saved := self._saved.get(name, []))
-        }
-        return self._apply(changes)
+    Args:
+        event: The event with its saved steps, and its answers in the order of their questions.
+        read: The names of the answers that this run reads, in that order.
 
-    def forget(self, uncaught: Collection[object], answers: Collection[SavedAnswer]) -> Step | None:
-        """Return the step that lets a retry repeat the calls whose errors have left the handler."""
-        if not all(map(_permits_retry, answers)):
+    Attributes:
+        has_new: Whether a call has failed in this run that was no copy.
+
+    """
+
+    def __init__(self, event: ClaimedEvent, read: Sequence[str]) -> None:
+        self._answers, self._read, self._row_count = list(event.answers or ()), read, 0
+        self._saved: dict[str, list[Entry]] = {}
+        while row := (event.steps or {}).get(f"{PREFIX}{self._row_count + 1}"):
+            self._saved.update(row)
+            self._row_count += 1
+        self._entries = {name: list(entries) for name, entries in self._saved.items()}
+        self._changed: dict[str, None] = {}
+        self._raised: dict[str, list[_Failure]] = {}
+        self._unfollowed: dict[int, Entry] = {}
+        self._latest: tuple[Entry, list[Call]] | None = None  # The last call's, if it is new.
+        self._called: set[str] = set()
+        self._entry_count = sum(map(len, self._entries.values()))
+        self.has_new = False
+        for name, entries in self._saved.items() if event.redriven else ():
+            if entries and "on_redrive" in entries[0]:
+                self._set(name, entries[0]["on_redrive"])
+
+    def note_call(self, name: str, enclosing: list[Call]) -> None:
+        """Note a call of a step or a question, with which the handler goes on after its failures."""
+        self._called.add(name)
+        if self._latest is not None:
+            (entry, around), self._latest = self._latest, None
+            # A replay can skip the inside of any other step.
+            others = [step.name for step in enclosing if step not in around]
+            entry["next"] = others[-1] if others else name
+        self._unfollowed.clear()
+
+    def find(self, call: Call) -> Entry:
+        """Return the entry of a call from an earlier run, or an empty one."""
+        entries, number = self._entries.get(call.name, ()), len(self._raised.get(call.name, ()))
+        entry = entries[number] if number < len(entries) else {}
+        return entry if entry.get("step", _get_parent(call)) == _get_parent(call) else {}
+
+    def record(self, call: Call, error: BaseException, after: list[str]) -> None:
+        """Note that a call did not return, `after` the run had reached these questions."""
+        raised, entry = self._raised.setdefault(call.name, []), self.find(call)
+        self._latest = None
+        if not is_failure(entry):
+            unused_retry = {} if call.has_started else entry
+            entry = {**self._describe(call, error), **unused_retry, "step": _get_parent(call)}
+            entry |= {"answers": len(self._answers), "after": after}
+            self._set(call.name, [*self._entries.get(call.name, [])[: len(raised)], entry])
+            self._unfollowed[id(entry)], self._latest = entry, (entry, call.enclosing)
+            self.has_new = True
+        raised.append(_Failure(call.name, error, entry, len(self._read)))
+
+    def keep(self, names: Iterable[str]) -> None:
+        """Let no other error repeat the failed calls of these steps, because a result rests on them."""
+        self._latest = None
+        for name in names:
+            for failure in self._raised.get(name, ()):
+                failure.is_final = True
+
+    def ask_for_retry(
+        self, causes: Sequence[object], names: Collection[str] | None, *, may_be_own: bool
+    ) -> None:
+        """Forget the failures that the next call of a handler, or of a step's function, repeats.
+
+        Args:
+            causes: The error or the outcome that has ended the function, and its causes.
+            names: The steps that the function has called, or None for the handler.
+            may_be_own: Whether an error that is no step's repeats all since the last question.
+
+        """
+        names = list(self._raised if names is None else names)
+        raised = [failure for name in names for failure in self._raised.pop(name, ())]
+        if any(isinstance(cause, LackingAttributeError) for cause in causes):
+            return
+        ids = set(map(id, causes))
+        retried = [failure for failure in raised if id(failure.error) in ids]
+        is_outcome = isinstance(causes[0], Release | Outage | Reject)
+        is_own = all(f.error is not causes[0] for f in retried) if is_outcome else not retried
+        is_own &= not any(isinstance(cause, AskFailed) and cause.name for cause in causes)
+        if strayed := [failure.name for failure in raised if self._has_strayed(failure)]:
+            log.warning(_STRAYED, strayed[0])
+        if may_be_own and is_own:
+            retried += [f for f in raised if not (f.is_final or self._list_later_questions(f))]
+        by_name: dict[str, _Failure] = {}
+        for failure in retried:
+            if failure.name not in strayed:
+                by_name.setdefault(failure.name, failure)
+        self._forget(by_name, raised)
+
+    def defer_until_redrive(self) -> None:
+        """Let a rejection's retry begin with a redrive. After a crash, the handler must reject again."""
+        for name in self._changed:
+            saved, entries = self._saved.get(name, []), self._entries[name]
+            if entries[: len(saved)] != saved:
+                self._entries[name] = [saved[0] | {"on_redrive": entries}, *saved[1:]]
+
+    def find_steps(self, causes: Sequence[object]) -> set[str]:
+        """Return the steps that have raised these errors."""
+        ids = set(map(id, causes))
+        return {f.name for raised in self._raised.values() for f in raised if id(f.error) in ids}
+
+    def is_unsaved(self, before: str | None = None) -> bool:
+        """Return whether there are changes, or such as must be saved `before` a step starts.
+
+        Steps that only fail again save nothing, so that a long outage does not fill the log.
+        """
+        is_first = before not in self._entries or not self._changed.keys() <= self._saved.keys()
+        return bool(self._changed) and is_first
+
+    def take_row(self, *, has_ended: bool = False) -> Step | None:
+        """Return the row that saves the changes, or None. It omits failures that nothing has followed.
+
+        If the run `has_ended` to continue later, it omits only such cancellations.
+        """
+
+        def is_omitted(entry: Entry) -> bool:
+            return id(entry) in self._unfollowed and (not has_ended or "cancelled" in entry)
+
+        due = {name: _drop_from(self._entries[name], is_omitted) for name in self._changed}
+        if all(entries == self._saved.get(name, []) for name, entries in due.items()):
             return None
-        changes = {
-            name: saved[:index]
-            for name, saved in self._saved.items()
-            for index, error in enumerate(self._raised.get(name, [])[: len(saved)])
-            if any(error is other for other in uncaught)
-        }
-        return self._apply(changes)
+        row = {name: entries for name, entries in due.items() if entries != self._saved.get(name)}
+        self._changed = {name: None for name in due if due[name] != self._entries[name]}
+        self._saved.update(row)
+        self._row_count += 1
+        return Step(name=f"{PREFIX}{self._row_count}", result=row)
 
-    def _apply(self, changes: dict[str, Any]) -> Step | None:
-        if not changes:
-            return None
-        self._saved, self._count = self._saved | changes, self._count + 1
-        return Step(name=f"{_PREFIX}{self._count}", result=changes)
+    def _describe(self, call: Call, error: BaseException) -> Entry:
+        if is_cancellation(error):
+            return {"cancelled": True, "by": call.cancelled_by}
+        self._entry_count += 1
+        is_long = self._entry_count <= _MAX_LONG_ENTRIES
+        return describe_error(error, _MAX_LENGTH if is_long else _SHORT_LENGTH)
+
+    def _has_strayed(self, failure: _Failure) -> bool:
+        """Return whether the handler has not gone on after a copy as it did after the original.
+
+        It may test something that the copy lacks. That is no request for a retry.
+        """
+        following = failure.entry.get("next")
+        is_skipped = following is not None and following not in self._called
+        return is_skipped and is_partial(failure.error)
+
+    def _list_later_questions(self, failure: _Failure) -> list[str]:
+        later = self._answers[failure.entry.get("answers", 0) :]
+        return [name for name in later if name not in failure.entry.get("after", ())]
+
+    def _forget(self, retried: Mapping[str, _Failure], raised: list[_Failure]) -> None:
+        """Drop each name's entries from a failure onward, and its earlier ones since a question."""
+        kept: dict[str, list[Entry]] = {name: [] for name in retried}
+        for failure in raised:
+            if (entries := kept.get(failure.name)) is None:
+                continue
+            if failure is not retried[failure.name]:
+                entries += [failure.entry] if self._list_later_questions(failure) else []
+                continue
+            awaited = set(failure.entry.get("retry", ()))
+            # The third rule: the retry must not bypass a later acceptance, such as of a refund.
+            awaited |= set(self._list_later_questions(failure)) - {*self._read[: failure.position]}
+            self._set(failure.name, entries + _mark_retry(awaited))
+            del kept[failure.name]
+        for name, entries in self._entries.items() if retried else ():
+            left = _drop_from(entries, lambda entry: entry.get("by") in retried)
+            if name not in self._raised and left != entries:
+                self._set(name, left)
+
+    def _set(self, name: str, entries: list[Entry]) -> None:
+        self._entries[name], self._changed[name] = entries, None
 
 
-def _permits_retry(answer: SavedAnswer) -> bool:
-    if answer.status != "completed" or answer.question is None:
-        return False
-    return answer.answered_by is None or answer.result["decision"] in ("accept", "edit")
+def is_failure(entry: Entry) -> bool:
+    """Return whether an entry makes its call fail again."""
+    return "message" in entry or "cancelled" in entry
 
 
-def describe_error(error: Exception) -> dict[str, Any]:
-    """Return an error's classes, its text, and its attributes that are small JSON values."""
-    fields = {}
-    for name in ("args", "errno", *vars(error)):
-        with suppress(AttributeError, ValueError):
-            value = _json.to_json_value(getattr(error, name), name)
-            if len(_json.dumps(value)) <= _MAX_TEXT_LENGTH:
-                fields[name] = value
-    text = str(error)[:_MAX_TEXT_LENGTH].encode(errors="replace").decode()
-    classes = [[kind.__module__, kind.__qualname__] for kind in type(error).__mro__]
-    return {"classes": classes, "message": text, "fields": fields}
+def is_cancellation(error: BaseException) -> bool:
+    """Return whether an exception is that of a cancelled task, or of Ctrl-C."""
+    is_from_trio = type(error).__module__.startswith("trio") and not isinstance(error, Exception)
+    return is_from_trio or isinstance(error, CancelledError | KeyboardInterrupt | GeneratorExit)
 
 
-def rebuild_error(described: Mapping[str, Any]) -> Exception:
-    """Return an error of the nearest class that is loaded and can be created without arguments."""
-    for module, name in described.get("classes", ()):
-        with suppress(Exception):
-            base: Any = reduce(getattr, name.split("."), sys.modules[module])
-            if issubclass(base, Exception):
-                kind: Any = type(
-                    base.__name__, (base,), {"__str__": lambda _: described["message"]}
-                )
-                error: Exception = kind.__new__(kind)
-                for field, value in _json.copy(described["fields"]).items():
-                    setattr(error, field, value)
-                return error
-    return Exception(described["message"])
+def _drop_from(entries: list[Entry], is_dropped: Callable[[Entry], bool]) -> list[Entry]:
+    """Return the entries before the first one that is dropped. Its call still has to wait."""
+    for index, entry in enumerate(entries):
+        if is_dropped(entry):
+            return entries[:index] + _mark_retry(entry.get("retry", ()))
+    return list(entries)
+
+
+def _mark_retry(awaited: Collection[str]) -> list[Entry]:
+    return [{"retry": sorted(awaited)}] if awaited else []
+
+
+def _get_parent(call: Call) -> str | None:
+    return call.enclosing[0].name if call.enclosing else None

@@ -20,10 +20,11 @@ from restante_agent._internal.handler_context import HandlerContext, current_han
 from restante_agent._internal.logs import log
 from restante_agent.job import outcomes
 from restante_agent.job.delivery import RunningDelivery
+from restante_agent.job.job import Job
 from restante_agent.job.outcomes import action_for_error, action_for_result, get_ending, make_reject
-from restante_agent.job.steps import NameReusedError
+from restante_agent.job.state import NameReusedError
 from restante_agent.protocol.tracing import trace_handler
-from restante_agent.types.outcomes import Action, Outage, Reject, Release, Waiting
+from restante_agent.types.outcomes import Ack, Action, Outage, Reject, Release, Turn, Waiting
 
 Handler = Callable[[Any], object]
 Scope = Callable[[Any], AbstractContextManager[object, bool | None]]
@@ -71,11 +72,17 @@ class HandlerRun:
             HandlerDidNotRun: Calling the handler only created a coroutine or a generator.
 
         """
+        action, self._delivery.context = None, self._context
         try:
             action = await self._call(handler, scope, awaits=awaits)
+            if self._delivery.event.answers:
+                await self._check_answers(action)
         finally:
-            await self._delivery.end_steps(is_async=self._is_async)
-        return apply_interruption(self._delivery, action)
+            if job := self._delivery.end():
+                returned = self.result if self.error is None else self.error
+                ending = None if action is None else get_ending(action)
+                await job.finish(returned, ending, is_async=self._is_async)
+        return self._apply_interruption(job, action) if job else action
 
     async def _call(self, handler: Handler, scope: Scope, *, awaits: bool) -> Action | None:
         delivery, token = self._delivery, current_handler.set(self._context)
@@ -93,7 +100,8 @@ class HandlerRun:
                     if (result := outcomes.find_raised_outcome(raised)) is None:
                         raise
                     self.error = raised
-            delivery.check_steps_awaited()
+            if (job := delivery.started_job) and job.calls.cause is None:
+                job.state.unawaited.check_handler()
             return action_for_result(delivery, result)
         except BaseException as error:
             if isinstance(error, HandlerDidNotRun) or outcomes.comes_from_outside(error):
@@ -102,6 +110,39 @@ class HandlerRun:
             return outcomes.handle_error(delivery, error, self._outage_errors)
         finally:
             current_handler.reset(token)
+
+    async def _check_answers(self, action: Action | None) -> None:
+        delivery = self._delivery
+        if (
+            isinstance(action, Ack | Turn)
+            and delivery.must_read_answers
+            and not delivery.interruption
+        ):
+            await delivery.job.state.unread.wait_to_complete(is_async=self._is_async)
+
+    def _apply_interruption(self, job: Job, action: Action | None) -> Action | None:
+        """Return what to send. The handler's own `action` cannot undo an interruption."""
+        delivery, cause = self._delivery, job.calls.cause
+        if (
+            isinstance(cause, Waiting)
+            and self.error is not None
+            and outcomes.reject_for_question(self.error)
+        ):
+            cause = (
+                None  # That question came first, and asking this one would make its failure final.
+            )
+        match cause:
+            case None:
+                is_rejected = action is not None and isinstance(get_ending(action), Reject)
+                return (is_rejected and job.questions.to_repeat) or action
+            case Release() | Outage() | Waiting():
+                return action_for_result(delivery, cause)
+            case Reject() | NameReusedError():
+                reason = cause.reason if isinstance(cause, Reject) else f"name_reused: {cause}"
+                message = "The job cannot go on event_id=%s reason=%s"
+                log.warning(message, delivery.event.event_id, reason)
+                return make_reject(reason)
+        return action_for_error(delivery, cause)
 
 
 @contextmanager
@@ -127,26 +168,6 @@ def log_caught_outcome(delivery: RunningDelivery) -> Iterator[None]:
             event_id,
             type(caught[0]).__name__,
         )
-
-
-def apply_interruption(delivery: RunningDelivery, action: Action | None) -> Action | None:
-    """Return what to send for a run that has ended. The handler's `action` cannot undo an interruption."""
-    cause = delivery.interruption
-    if isinstance(cause, Waiting) and delivery.has_failed_question:
-        cause = None  # That question came first, and asking this one would make its failure final.
-    match cause:
-        case None:
-            is_rejected = action is not None and isinstance(get_ending(action), Reject)
-            return (is_rejected and delivery.question_to_repeat) or action
-        case Release() | Outage() | Waiting():
-            return action_for_result(delivery, cause)
-        case Reject() | NameReusedError():
-            reason = cause.reason if isinstance(cause, Reject) else f"name_reused: {cause}"
-            log.warning(
-                "The job cannot go on event_id=%s reason=%s", delivery.event.event_id, reason
-            )
-            return make_reject(reason)
-    return action_for_error(delivery, cause)
 
 
 @contextmanager

@@ -13,6 +13,7 @@ from restante_agent import _json, errors
 from restante_agent._internal.logs import log
 from restante_agent._json import to_json_value
 from restante_agent.job.delivery import RunningDelivery
+from restante_agent.job.error_copies import is_copy, list_causes
 from restante_agent.job.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
 from restante_agent.resources.publishing import fill_in_cause, fill_in_project
 from restante_agent.types import (
@@ -78,7 +79,7 @@ def action_for_result(delivery: RunningDelivery, result: object) -> Action | Non
         case Reject():
             return make_reject(_to_text(result.reason) or Reject.reason)
         case Outage():
-            return find_outage(result)
+            return find_outage(result) or action_for_error(delivery, result)
         case Waiting():
             return replace(result)  # Without its traceback.
         case Release(delay_seconds=None) if not delivery.stop_reason:
@@ -95,10 +96,7 @@ def action_for_error(
     raised = _flatten(error)
     if all(isinstance(item, errors.Stopped) for item in raised):
         return action_for_stop(delivery)
-    delivery.uncaught = list(iter_causes(error, "__cause__"))
-    failed_question = _reject_for_question(error)
-    delivery.has_failed_question = failed_question is not None
-    if reject := reject_for_loop(error) or failed_question:
+    if reject := reject_for_loop(error) or reject_for_question(error):
         return reject
     if outage := find_outage(error, outage_errors):
         return outage
@@ -141,6 +139,8 @@ def find_outage(
     error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
 ) -> Outage | None:
     """Return a valid Outage if `error` is an outage or a group that contains one."""
+    if is_copy(error):  # It says nothing about the present.
+        return None
     if isinstance(error, Outage):
         return make_outage(error, error.seconds)
     if isinstance(error, BaseExceptionGroup):
@@ -160,7 +160,7 @@ def reject_for_loop(error: BaseException) -> Reject | None:
     return next((make_reject(item.reason) for item in found if item.is_loop), None)
 
 
-def _reject_for_question(error: BaseException) -> Reject | None:
+def reject_for_question(error: BaseException) -> Reject | None:
     """Return a Reject if `error` is or wraps a failure of `Delivery.ask`, which a retry would repeat."""
     for item in _find_failed_questions(error, "__cause__"):
         if item.name is not None:
@@ -173,21 +173,7 @@ def _reject_for_question(error: BaseException) -> Reject | None:
 
 
 def _find_failed_questions(error: BaseException, *links: str) -> Iterator[errors.AskFailed]:
-    return (item for item in iter_causes(error, *links) if isinstance(item, errors.AskFailed))
-
-
-def iter_causes(error: BaseException, *links: str) -> Iterator[BaseException]:
-    """Yield an exception and those that it leads to, through groups and the attributes `links`."""
-    pending: list[object] = [error]
-    seen: set[int] = set()
-    while pending:
-        item = pending.pop()
-        if isinstance(item, BaseException) and id(item) not in seen:
-            seen.add(id(item))
-            yield item
-            pending += (getattr(item, link) for link in links)
-            with suppress(Exception):  # Only an exception group has members.
-                pending += item.exceptions  # type: ignore[attr-defined]
+    return (item for item in list_causes(error, links) if isinstance(item, errors.AskFailed))
 
 
 def action_for_stop(delivery: RunningDelivery) -> Action | None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from restante_agent import _json, errors
 from restante_agent._internal.logs import log
+from restante_agent.job.failures import MAX_ROWS, PREFIX
 from restante_agent.types import Step
 from restante_agent.types.outcomes import Action, Reject
 
@@ -108,6 +109,12 @@ class ResultFormat:
 def describe_refusal(step: Step, error: errors.ApiError) -> Reject:
     """Return the rejection for a refused step. It omits the server's text, which can quote the result."""
     name = step["name"]
+    if name.startswith(PREFIX):
+        return Reject(
+            f"too_many_failures: The event cannot save more failed calls. It has room for {MAX_ROWS:,}"
+            f" saves of them, within the {MAX_BYTES >> 20} MiB of its steps. Retry inside a step's"
+            " function, or split the work into several events."
+        )
     if isinstance(error, errors.PayloadTooLarge):
         cause = (
             "a proxy refuses a request of that size"

@@ -1,123 +1,55 @@
-"""The steps and questions of one run of a handler, which `Delivery.step` and `Delivery.ask` describe.
-
-`Steps` has the rules, and a `StepStore` does the I/O for a worker, a receiver or a unit test. The
-store works in the background, so that cancelling a handler does not discard a finished result.
-Every refusal interrupts the run (see `interruptions`).
-"""
+"""The steps of one run, which `Delivery.step` describes."""
 
 from __future__ import annotations
 
 import inspect
-import re
 from collections import ChainMap
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
-from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from functools import partial
-from threading import Lock
-from typing import Any, NoReturn, Protocol
+from typing import Any, NoReturn
 
-import anyio
+import anyio.lowlevel
 
-from restante_agent import _json, errors
+from restante_agent import errors
 from restante_agent._internal.checks import is_async_function
-from restante_agent._internal.event_loops import is_cancelling, is_in_task, wait_until_done
-from restante_agent.client import run_blocking
-from restante_agent.job import questions
-from restante_agent.job.failures import CaughtErrors
-from restante_agent.job.interruptions import Interruptions, RunningStep
-from restante_agent.job.step_results import (
-    MAX_STEPS,
-    ResultFormat,
-    describe_refusal,
-    describe_step_limit,
-)
-from restante_agent.types import Answer, ClaimedEvent, SavedAnswer, Step, StopReason
-from restante_agent.types.outcomes import Action, Waiting
-from restante_agent.types.publishing import QUESTION_TYPE, build_publication
-
-Job = Callable[[], Coroutine[Any, Any, None]]
-
-MAX_NAME_LENGTH = 100
-_SURROGATE = re.compile(r"[\ud800-\udfff]")
-
-
-class NameReusedError(ValueError):
-    """A run has used a name twice. A retry could hide that, so the event moves to quarantine."""
-
-    def __init__(self, kind: str, name: str) -> None:
-        super().__init__(
-            f"The {kind} name {name!r} is already used in this run. Give each {kind} its own name. In"
-            f' a loop, add the item\'s ID, as in f"mail-{{mail.id}}". An index is safe only if the'
-            " list comes from a step."
-        )
-
-
-class StepDelivery(Protocol):
-    """The part of a `Delivery` that its steps use."""
-
-    event: ClaimedEvent
-    stop_reason: StopReason | None
-
-    def raise_if_stopped(self) -> None: ...
-
-
-class StepStore(Protocol):
-    """Saves the steps of deliveries."""
-
-    def is_ready(self, delivery: Any) -> bool:
-        """Return whether a step may start without a call of `prepare`."""
-
-    async def prepare(self, delivery: Any) -> None:
-        """Wait until a step may start or the handler should stop, or raise a `HandlerExit`."""
-
-    async def save(self, delivery: Any, step: Step) -> None:
-        """Save a step. Raises one of `CONTENT_ERRORS` if it is refused, or else a `HandlerExit`."""
-
-    def find_answer(self, delivery: Any, asked: Waiting) -> SavedAnswer | None:
-        """Return the answer that is saved under a question's name."""
-        answers: Mapping[str, SavedAnswer] = delivery.event.answers or {}
-        return answers.get(asked.name or "")
-
-    def stop_if_shutting_down(self, delivery: Any) -> None:
-        """Stop a handler between two steps if a shutdown could cut off the next one."""
-
-    def get_grace_seconds(self, delivery: Any) -> float:
-        """Return how long to wait for a step that may never end."""
-
-    def start(self, job: Job) -> None:
-        """Run a job that calls `prepare` or `save` in the background. Any thread may call this."""
+from restante_agent._internal.clock import elapsed_seconds
+from restante_agent._internal.event_loops import is_in_task
+from restante_agent._internal.handler_context import current_handler, use_context
+from restante_agent.job.calls import Call
+from restante_agent.job.error_copies import list_causes, rebuild_error
+from restante_agent.job.failures import PREFIX, Entry, is_cancellation, is_failure
+from restante_agent.job.shielding import Finished, Shields
+from restante_agent.job.state import RunState, check_name
+from restante_agent.job.step_results import MAX_STEPS, ResultFormat, describe_step_limit
+from restante_agent.types import Step
+from restante_agent.types.outcomes import Reject
 
 
 class Steps:
-    """The steps and questions that one run has started, read or saved."""
+    """Runs, saves and replays steps."""
 
-    def __init__(self, delivery: StepDelivery, store: StepStore) -> None:
-        self._delivery, self._store, self._lock = delivery, store, Lock()
-        self.interruptions = Interruptions(partial(store.get_grace_seconds, delivery))
-        self._used: set[tuple[str, str]] = set()
-        self._counted = set(delivery.event.steps or ())  # The steps that are saved or running.
-        self._caught = CaughtErrors(delivery.event.steps or {})
+    def __init__(self, state: RunState) -> None:
+        self._state, self._delivery, self._calls = state, state.delivery, state.calls
+        self._shields = Shields(state.delivery, state.calls, state.get_grace_seconds)
+        saved = state.delivery.event.steps or ()
+        self._counted = {name for name in saved if not name.startswith(PREFIX)}  # Or running.
         self._running_functions = 0
-        self._new_results: dict[str, Any] = {}
-        self._redriven_question: Waiting | None = None
-        self._pending: set[Future[None]] = set()
-        self._coroutines: list[tuple[str, Coroutine[Any, Any, Any]]] = []
 
     @property
     def is_waiting(self) -> bool:
         """Whether the steps only wait for the server, and so do no work that needs a lease."""
-        with self._lock:
-            return bool(self._pending) and not self._running_functions
+        with self._calls.lock:
+            return bool(self._state.background.pending) and not self._running_functions
 
     @property
-    def question_to_repeat(self) -> Waiting | None:
-        """The question to ask again instead of rejecting a redriven event for the same cause."""
-        return None if self._new_results else self._redriven_question
+    def saved(self) -> Mapping[str, Any]:
+        """The results of this run and of earlier ones."""
+        return ChainMap(self._delivery.event.steps or {}, self._state.new_results)  # type: ignore[arg-type]
 
     def run(self, name: str, function: Callable[[], Any], result_type: Any) -> Any:
         """Return the step's result, or in an async task a coroutine that returns it."""
-        with self._refusing():
+        with self._state.refusing():
             check_name("step", name)
             if not callable(function):
                 raise TypeError(
@@ -127,263 +59,199 @@ class Steps:
             if is_async_function(function) and not is_in_task():
                 _refuse_async_function(name)
             form = ResultFormat(name, result_type)
-        return self._start(
-            f"delivery.step({name!r}, ...)", partial(self._run, name, function, form)
-        )
+        work = partial(self.perform, name, function, form)
+        return self._state.start(f"delivery.step({name!r}, ...)", work)
 
-    def ask(self, name: str, to: str, payload: object, fields: Mapping[str, Any]) -> Any:
-        """Return the question's answer, or in an async task a coroutine that returns it."""
-        with self._refusing():
-            check_name("question", name)
-            if not isinstance(to, str):
-                raise TypeError(
-                    f"The question {name!r} needs the name or ID of one recipient, not a value of type"
-                    f' {type(to).__name__}. Write delivery.ask({name!r}, "approvals", {{"text": ...}}).'
-                )
-            asked = Waiting(build_publication(to, payload, fields, QUESTION_TYPE), name)
-            _json.dumps(asked.question.as_json())
-        return self._start(f"delivery.ask({name!r}, ...)", partial(self._ask, asked))
-
-    def check_awaited(self) -> None:
-        """Raise TypeError if the handler has created a step or a question that never started."""
-        forgotten = [
-            (call, coroutine)
-            for call, coroutine in self._coroutines
-            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
-        ]
-        for _, coroutine in forgotten:
-            coroutine.close()
-        if forgotten:
-            call = forgotten[0][0]
-            raise TypeError(
-                f"{call} was never awaited, so it did not run. In async code, write await {call}."
-            )
-
-    async def finish(self, uncaught: Collection[object], *, is_async: bool) -> None:
-        """Give the steps that the handler has left behind time to end, and wait for their saves.
-
-        For example, `asyncio.gather` leaves the other steps running when one of them fails.
-        `uncaught` has the exception that has ended the handler, and its causes.
-        """
-        try:
-            await self.interruptions.wait_for_steps(is_async=is_async)
-            answers = (self._delivery.event.answers or {}).values()
-            if uncaught and (step := self._caught.forget(uncaught, answers)):
-                with suppress(errors.HandlerExit):  # The next run then tries this again.
-                    await self._run_in_store(partial(self._save, step), is_async=is_async)
-        finally:
-            await self._wait_for_saves(is_async=is_async)
-
-    def _start(self, call: str, work: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
-        if not is_in_task():
-            return run_blocking(work(is_async=False))
-        coroutine = work(is_async=True)
-        self._coroutines.append((call, coroutine))
-        return coroutine
-
-    @contextmanager
-    def _refusing(self) -> Iterator[None]:
-        """Interrupt the run if the block finds a mistake in the handler's call."""
-        try:
-            yield
-        except Exception as error:
-            self.interruptions.record(error)
-            raise
-
-    async def _ask(self, asked: Waiting, *, is_async: bool) -> Answer:
-        await self.interruptions.raise_if_interrupted(is_async=is_async)
-        name = asked.name or ""
-        self._use_name("question", name)
-        if step := self.interruptions.current_step:
-            asked.step = step.name
-        if (saved := self._store.find_answer(self._delivery, asked)) is None:
-            reason = self._delivery.stop_reason
-            if reason is None and self.interruptions.cause is None:
-                self.interruptions.record(asked)
-                await self._keep_caught_errors(is_async=is_async)
-            refusal = asked if reason is None else errors.Stopped(str(reason))
-            await self.interruptions.interrupt(refusal, is_async=is_async)
-        if mismatch := questions.find_mismatch(asked, saved):
-            may_repeat = saved.redriven and not self._new_results
-            await self.interruptions.interrupt(asked if may_repeat else mismatch, is_async=is_async)
-        try:
-            return questions.read_answer(name, saved)
-        except errors.AskFailed:
-            self._redriven_question = asked if saved.redriven else self._redriven_question
-            raise
-
-    async def _keep_caught_errors(self, *, is_async: bool) -> None:
-        with self._lock:
-            step = self._caught.keep(self._get_saved())
-        if step is not None:
-            with self.interruptions.running(step["name"]):  # Other questions wait for it.
-                save = self._run_in_store(partial(self._save, step), is_async=is_async)
-                await self._interrupt_on_exit(save, is_async=is_async)
-
-    async def _run(
-        self, name: str, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
+    async def perform(
+        self,
+        name: str,
+        function: Callable[[], Any],
+        form: ResultFormat,
+        *,
+        is_async: bool,
+        skips_failures: bool = False,
     ) -> Any:
-        await self.interruptions.raise_if_interrupted(is_async=is_async)
-        self._use_name("step", name)
-        with self.interruptions.running(name) as step:
+        """Return a step's result. With `skips_failures`, a saved result hides the earlier failures."""
+        await self._state.begin("step", name, is_async=is_async)
+        with self._calls.enter(name) as call:
             try:
-                return await self._run_step(step, function, form, is_async=is_async)
+                entry = self._state.failures.find(call)
+                if is_failure(entry) and not (skips_failures and name in self.saved):
+                    await self._repeat_failure(name, entry, is_async=is_async)
+                if name not in self.saved:
+                    await self._prepare(name, entry, is_async=is_async)
+                if name not in self.saved:  # It can also arrive with a resumed lease.
+                    await self._run_function(call, function, form, is_async=is_async)
+                result = await self._convert(form.load, self.saved[name], is_async=is_async)
             except BaseException as error:
-                reason = self._delivery.stop_reason
-                if reason and not isinstance(
-                    error, Exception | Action
-                ):  # The stop has cancelled it.
-                    self.interruptions.record(errors.Stopped(str(reason)))
+                await self._fail(call, error, is_async=is_async)
                 raise
-
-    async def _run_step(
-        self, step: RunningStep, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
-    ) -> Any:
-        name, guard = step.name, partial(self._interrupt_on_exit, is_async=is_async)
-        result = None
-        try:
-            self._caught.raise_saved(name)
-            if name not in self._get_saved():
-                await guard(self._prepare(name, is_async=is_async))
-            if name not in self._get_saved():  # It can also arrive with a resumed lease.
-                result = form.validate(await self._call(step, function, is_async=is_async))
-        except BaseException as error:
-            if isinstance(error, Exception):
-                self._caught.record(name, error)
-            self._free_names(step)
-            raise
-        return await guard(self._keep(name, result, form, is_async=is_async))
-
-    async def _interrupt_on_exit(self, work: Awaitable[Any], *, is_async: bool) -> Any:
-        """Await the SDK's own part of a step, in which every `HandlerExit` is an interruption."""
-        try:
-            return await work
-        except errors.HandlerExit as refusal:
-            await self.interruptions.interrupt(refusal, is_async=is_async)
-
-    async def _prepare(self, name: str, *, is_async: bool) -> None:
-        """Wait until a new step may start."""
-        delivery = self._delivery
-        with self._lock:
-            if len(self._counted) >= MAX_STEPS:
-                raise describe_step_limit(name)
-            self._counted.add(name)
-        if not self._running_functions:
-            self._store.stop_if_shutting_down(delivery)
-        while True:
-            delivery.raise_if_stopped()
-            if self._store.is_ready(delivery):
-                return await self.interruptions.raise_if_interrupted(is_async=is_async)
-            await self._run_in_store(partial(self._store.prepare, delivery), is_async=is_async)
-
-    async def _call(self, step: RunningStep, function: Callable[[], Any], *, is_async: bool) -> Any:
-        """Return the result of a step's function, unless that has caught an interruption."""
-        with self._lock:
-            self._running_functions += 1
-        try:
-            result = function()
-            if inspect.isawaitable(result) and is_async:
-                result = await result
-                if is_cancelling():
-                    self._delivery.raise_if_stopped()
-        finally:
-            with self._lock:
-                self._running_functions -= 1
-        if inspect.isawaitable(result) and not is_async:
-            if inspect.iscoroutine(result):
-                result.close()
-            with self._refusing():
-                _refuse_async_function(step.name)
-        if step.is_interrupted and (cause := self.interruptions.cause):
-            await self.interruptions.interrupt(cause, is_async=is_async)
+        with self._calls.lock:
+            self._state.failures.keep([name, *_list_inner_steps(call)])
+        self._state.unread.mark_read(self._state.unread.list_inside(name))
         return result
 
-    async def _keep(self, name: str, result: Any, form: ResultFormat, *, is_async: bool) -> Any:
-        """Save a result unless the step has one. Return the saved result."""
-        if name not in self._get_saved():
-            save = partial(self._save, Step(name=name, result=form.dump(result)))
-            await self._run_in_store(save, is_async=is_async)
-        return form.load(self._get_saved()[name])
+    async def _repeat_failure(self, name: str, entry: Entry, *, is_async: bool) -> NoReturn:
+        unread = self._state.unread
+        inside = unread.list_inside(name)
+        reached = entry.get("after", inside)
+        unread.mark_read(question for question in reached if question in inside)
+        if "cancelled" in entry:
+            await self._wait_for_cancellation(entry, is_async=is_async)
+            message = f"The step {name!r} was cancelled in an earlier run."
+            raise rebuild_error({"classes": [["builtins", "TimeoutError"]], "message": message})
+        # The error could cancel a branch before that has come as far as in the earlier run.
+        await unread.wait_briefly(reached, is_async=is_async)
+        raise rebuild_error(entry)
+
+    async def _wait_for_cancellation(self, entry: Entry, *, is_async: bool) -> None:
+        """Wait for the same timeout or sibling to cancel a call, unless that holds up other calls."""
+
+        def is_over() -> object:
+            is_in_the_way = self._state.unread.waits and entry.get("by") is None
+            return is_in_the_way or self._calls.raised or self._calls.has_ended
+
+        if is_async:
+            with self._calls.holding():
+                seconds = self._state.get_grace_seconds() / 2
+                await self._calls.wait_until(is_over, seconds, is_async=True)
+
+    async def _prepare(self, name: str, entry: Entry, *, is_async: bool) -> None:
+        """Wait until a new step may start."""
+        state, store, delivery = self._state, self._state.store, self._delivery
+        await state.unread.wait_to_start(name, entry.get("retry", ()), is_async=is_async)
+        state.unawaited.check_dropped()
+        with self._calls.lock:
+            is_too_many = len(self._counted) >= MAX_STEPS
+            self._counted.add(name)
+        if is_too_many:
+            await self._calls.interrupt(describe_step_limit(name), is_async=is_async)
+        if state.has_unsaved_failures(before=name):
+            self._calls.raise_if_stopped()
+            await state.background.run(state.save_failures, is_async=is_async)
+        if not self._running_functions:
+            store.stop_if_shutting_down(delivery)
+        while True:
+            self._calls.raise_if_stopped()
+            if store.is_ready(delivery):
+                return await self._calls.raise_if_interrupted(is_async=is_async)
+            await state.background.run(partial(store.prepare, delivery), is_async=is_async)
+
+    async def _run_function(
+        self, call: Call, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
+    ) -> None:
+        """Call a step's function, and save its result."""
+        state = self._state
+        result, cancellation = await self._call(call, function, is_async=is_async)
+        if call.is_interrupted:  # The function has caught the interruption.
+            self._calls.raise_if_ended()
+            if (cause := self._calls.cause) is not None:
+                await self._calls.interrupt(cause, is_async=is_async)
+        await state.unawaited.check_step(call, is_async=is_async)
+        result = form.validate(result)
+        await state.unread.wait_to_finish(call.name, is_async=is_async)
+        if call.name not in self.saved:
+            plain = await self._convert(form.dump, result, is_async=is_async)
+            with anyio.CancelScope(shield=True) if cancellation else nullcontext():
+                save = partial(self._save, Step(name=call.name, result=plain))
+                await state.background.run(save, is_async=is_async)
+        if cancellation is not None:
+            raise cancellation
+
+    async def _call(self, call: Call, function: Callable[[], Any], *, is_async: bool) -> Finished:
+        context = current_handler.get() or self._delivery.context  # A plain thread lacks it.
+        with self._calls.lock:
+            self._running_functions += 1
+        try:
+            with use_context(context) if context else nullcontext():
+                call.has_started = True
+                finished = Finished(function())
+                if inspect.isawaitable(finished.result) and is_async:
+                    finished = await self._shields.run(call, finished.result)
+        finally:
+            with self._calls.lock:
+                self._running_functions -= 1
+            self._calls.check_suspect(call, inspect.currentframe())
+        if call.is_cancelled:  # The result may be incomplete.
+            self._calls.raise_if_stopped()
+        if inspect.isawaitable(finished.result) and not is_async:
+            if inspect.iscoroutine(finished.result):
+                finished.result.close()
+            with self._state.refusing():
+                _refuse_async_function(call.name)
+        return finished
 
     async def _save(self, step: Step) -> None:
+        await self._state.save_failures()  # The result may belong to their fallback.
+        await self._state.save(step)
+        self._state.new_results[step["name"]] = step["result"]
+
+    async def _fail(self, call: Call, error: BaseException, *, is_async: bool) -> None:
+        """Note a call that did not return. The handler can call it again, with the calls inside it."""
+        state, reason = self._state, self._delivery.stop_reason
+        was_cancelled = is_cancellation(error)
+        if reason and was_cancelled and not self._calls.has_ended:
+            self._calls.record(errors.Stopped(str(reason)))
         try:
-            await self._store.save(self._delivery, step)
-        except errors.CONTENT_ERRORS as error:
-            refusal = describe_refusal(step, error)
-            self.interruptions.record(refusal)  # The handler may no longer wait for the step.
-            raise refusal from error
-        self._new_results[step["name"]] = step["result"]
+            if not (was_cancelled or call.is_interrupted):
+                await self._wait_for_inner_steps(call, error, is_async=is_async)
+        finally:
+            with self._calls.lock:
+                # The SDK's own exception can have caused the error, such as by closing a connection.
+                call.is_interrupted |= bool(reason or self._calls.raised)
+                call.is_suspect |= call.is_interrupted and not call.is_stray
+                is_passed_on = was_cancelled and any(s.is_cancelled for s in call.enclosing)
+                if not (call.is_interrupted or is_passed_on):
+                    self._record_failure(call, error)
+                state.used_names -= {("step", call.name), *call.names}
+                if call.name not in self.saved:
+                    self._counted.discard(call.name)
 
-    def _get_saved(self) -> Mapping[str, Any]:
-        return ChainMap(self._delivery.event.steps or {}, self._new_results)  # type: ignore[arg-type]
+    async def _wait_for_inner_steps(
+        self, call: Call, error: BaseException, *, is_async: bool
+    ) -> None:
+        """Give the siblings of an inner step that has failed time to end, as after a handler."""
 
-    def _use_name(self, kind: str, name: str) -> None:
-        with self._refusing(), self._lock:
-            if (kind, name) in self._used:
-                raise NameReusedError(kind, name)
-            self._used.add((kind, name))
-        if step := self.interruptions.current_step:
-            step.names.append((kind, name))
+        def is_quiet() -> bool:
+            with self._calls.lock:
+                return not any(call in other.enclosing for other in self._calls.running)
 
-    def _free_names(self, step: RunningStep) -> None:
-        """Let the handler call a step again that has failed, with the calls in its function."""
-        with self._lock:
-            self._used -= {("step", step.name), *step.names}
-            if step.name not in self._get_saved():
-                self._counted.discard(step.name)
-
-    async def _run_in_store(self, work: Callable[[], Awaitable[None]], *, is_async: bool) -> None:
-        future: Future[None] = Future()
-
-        async def job() -> None:
-            failure: BaseException | None = errors.Stopped(StopReason.SHUTDOWN)  # if cancelled
-            try:
-                await work()
-                failure = None
-            except (Exception, errors.HandlerExit) as error:  # noqa: BLE001 - the handler gets it
-                failure = error
-            finally:
-                with self._lock:
-                    self._pending.remove(future)
-                future.set_result(None) if failure is None else future.set_exception(failure)
-
-        with self._lock:
-            self._pending.add(future)
-        try:
-            with self._refusing():
-                self._store.start(job)
-        except Exception:  # For example, the process cannot start another thread.
-            with self._lock:
-                self._pending.discard(future)
-            raise
-        await wait_until_done(future, is_async=is_async)
-        with self._refusing():
-            future.result()
-
-    async def _wait_for_saves(self, *, is_async: bool) -> None:
-        """Wait until each finished step is saved or cannot be, even during a cancellation."""
-        with self._lock:
-            pending = list(self._pending)
-        for future in pending:
+        with self._calls.lock:
+            failed = self._state.failures.find_steps(list_causes(error))
+            self._calls.adopt_strays(call, failed)
+        deadline = elapsed_seconds() + self._state.get_grace_seconds()
+        while failed and not self._calls.raised:
             if is_async:
-                with anyio.CancelScope(shield=True):
-                    await wait_until_done(future, is_async=True)
-            else:
-                await wait_until_done(future, is_async=False)
+                await anyio.lowlevel.checkpoint()  # A branch can be between two calls.
+            if is_quiet():
+                return
+            await self._calls.wait_until(is_quiet, deadline - elapsed_seconds(), is_async=is_async)
+            if not is_quiet():
+                return
+
+    def _record_failure(self, call: Call, error: BaseException) -> None:
+        state, question = self._state, self._calls.cause
+        was_cancelled = is_cancellation(error)
+        if was_cancelled and call.cancelled_by is None and not call.is_cancelled:
+            call.cancelled_by = self._shields.find_cause(call)
+        if not was_cancelled or call.cancelled_by is not None:
+            self._shields.note_failure(call)
+        inner, causes = _list_inner_steps(call), list_causes(error)
+        state.failures.ask_for_retry(causes, inner, may_be_own=not was_cancelled)
+        reached = state.unread.list_reached(call.name)
+        reached += filter(None, [getattr(question, "name", None)])
+        state.failures.record(call, error, reached)
+
+    async def _convert(self, function: Callable[..., Any], *arguments: Any, is_async: bool) -> Any:
+        """Convert a result. A `Reject` from that interrupts the run."""
+        try:
+            return function(*arguments)
+        except Reject as refusal:
+            await self._calls.interrupt(refusal, is_async=is_async)
 
 
-def check_name(kind: str, name: object) -> None:
-    """Raise TypeError or ValueError unless the server accepts `name` for a step or a question."""
-    if not isinstance(name, str):
-        raise TypeError(
-            f"A {kind}'s name must be a string, not {type(name).__name__}. It is the first argument."
-        )
-    if not 1 <= len(name) <= MAX_NAME_LENGTH:
-        raise ValueError(
-            f"A {kind}'s name must have 1 to {MAX_NAME_LENGTH} characters, but it has {len(name)}."
-        )
-    if _SURROGATE.search(name):
-        raise ValueError(f"The {kind} name {name!r} has a lone surrogate. Use valid Unicode.")
+def _list_inner_steps(call: Call) -> set[str]:
+    return {name for kind, name in call.names if kind == "step"}
 
 
 def _refuse_async_function(name: str) -> NoReturn:

@@ -416,8 +416,9 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
             operation, fields = "release", {"delay_seconds": action.delay_seconds, "error": error}
         case Outage(reason, seconds):
             operation, fields = "release", {"delay_seconds": seconds, "outage": {"reason": reason}}
-        case Waiting(question, name, step_name):
-            ask = build_body(**question.as_json(), name=name, step=step_name)
+        case Waiting(question, name, step_name, enclosing):
+            place = {"step": step_name, "enclosing_steps": enclosing and list(enclosing)}
+            ask = build_body(**question.as_json(), name=name, **place)
             operation, fields = "release", {"ask": ask}
         case Reject():
             operation, fields = "reject", {"reason": action.reason}

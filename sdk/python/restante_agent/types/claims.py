@@ -34,6 +34,7 @@ class SavedAnswer(ApiObject):
         quarantine_reason: Why the question is quarantined.
         to: The recipient of a question with a name, as it was given.
         step: The step whose function has asked it.
+        enclosing_steps: All steps around it, if the asker has named them.
 
     """
 
@@ -47,6 +48,7 @@ class SavedAnswer(ApiObject):
     quarantine_reason: str | None = None
     to: str | None = None
     step: str | None = None
+    enclosing_steps: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

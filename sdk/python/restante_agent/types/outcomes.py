@@ -112,12 +112,14 @@ class Waiting(HandlerExit):
     Attributes:
         name: The question's name. Only `listen` and `Client.release` ask without one.
         step: The step whose function has asked.
+        enclosing_steps: All steps around the question.
 
     """
 
     question: Publication = field(hash=False, repr=False)
     name: str | None = None
     step: str | None = None
+    enclosing_steps: Sequence[str] | None = field(default=None, hash=False)
 
 
 @dataclass(unsafe_hash=True)

@@ -39,7 +39,7 @@ from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.job.delivery import Delivery
 from restante_agent.job.handler_run import await_in_context, cancel_on_stop
-from restante_agent.job.steps import Job
+from restante_agent.job.store import Work
 from restante_agent.types import Summary
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
@@ -321,7 +321,7 @@ class ThreadRuntime:
 
     def __init__(self, pool_size: int) -> None:
         self._pool_size = pool_size
-        self._queue: SimpleQueue[Job | None] = SimpleQueue()
+        self._queue: SimpleQueue[Work | None] = SimpleQueue()
         self._threads: set[Thread] = set()
 
     @contextmanager
@@ -338,7 +338,7 @@ class ThreadRuntime:
                 with suppress(RuntimeError):  # A late handler is just starting it.
                     thread.join(timeout=1.0)
 
-    def start(self, job: Job) -> None:
+    def start(self, job: Work) -> None:
         def run() -> None:
             try:
                 run_blocking(job())
@@ -349,7 +349,7 @@ class ThreadRuntime:
         self._threads.add(thread)
         thread.start()
 
-    def submit(self, job: Job, *, busy_slots: int) -> None:
+    def submit(self, job: Work, *, busy_slots: int) -> None:
         while self._pool_size < busy_slots:  # Some handlers wait for other agents.
             self._pool_size += 1
             self.start(self._run_submitted_jobs)
@@ -382,7 +382,7 @@ class TaskRuntime:
         self._loops: set[anyio.CancelScope] = set()
         self._call_soon = get_call_soon()
 
-    def start(self, job: Job) -> None:
+    def start(self, job: Work) -> None:
         # The loops outlive a cancellation of the run, because its shutdown still settles events.
         scope = anyio.CancelScope(shield=True)
         self._loops.add(scope)
@@ -398,7 +398,7 @@ class TaskRuntime:
         for scope in self._loops:
             scope.cancel()
 
-    def submit(self, job: Job, *, busy_slots: int) -> None:
+    def submit(self, job: Work, *, busy_slots: int) -> None:
         self._group.start_soon(job)
 
     def call_from_anywhere(self, function: Callable[[], None]) -> None:

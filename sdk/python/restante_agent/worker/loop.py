@@ -39,7 +39,7 @@ from restante_agent._internal.state_directory import Consumer
 from restante_agent.client import AsyncApi
 from restante_agent.job import outcomes
 from restante_agent.job.handler_run import HandlerRun
-from restante_agent.job.steps import Job
+from restante_agent.job.store import Work
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.resources.base import generate_key
 from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
@@ -127,10 +127,10 @@ class Runtime(Protocol):
 
     is_async: bool
 
-    def start(self, job: Job) -> None:
+    def start(self, job: Work) -> None:
         """Run a job in the background, until it returns or the run ends."""
 
-    def submit(self, job: Job, *, busy_slots: int) -> None:
+    def submit(self, job: Work, *, busy_slots: int) -> None:
         """Run a job in a handler slot. `busy_slots` is the number of slots in use, with this one."""
 
     def call_from_anywhere(self, function: Callable[[], None]) -> None:
@@ -190,7 +190,7 @@ class Worker:
 
     async def run(self) -> Summary:
         """Process events until the worker stops. Return the counts, or raise the fatal error."""
-        loops: list[Job] = [self._settler.run, self._renewer.run, self._renewer.watch_expiry]
+        loops: list[Work] = [self._settler.run, self._renewer.run, self._renewer.watch_expiry]
         if self._config.stream:
             loops += [self._stream.run, self._stream.watch_silence]
         for loop in loops:
@@ -448,7 +448,7 @@ class Worker:
             self._state.fail(error)
             return make_untried_release(event)
 
-    async def _guard(self, job: Job) -> None:
+    async def _guard(self, job: Work) -> None:
         """Run a background job, and stop the worker if the job crashes."""
         try:
             await job()

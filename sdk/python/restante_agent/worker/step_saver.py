@@ -10,7 +10,7 @@ from restante_agent import errors
 from restante_agent._internal.event_loops import is_in_task
 from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi, run_blocking
-from restante_agent.job.steps import Job, StepStore
+from restante_agent.job.store import StepStore, Work
 from restante_agent.types import Step, StopReason
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.renewer import LeaseRenewer
@@ -27,7 +27,7 @@ class StepSaver(StepStore):
         client: AsyncApi,
         state: WorkerState,
         renewer: LeaseRenewer,
-        start: Callable[[Job], None],
+        start: Callable[[Work], None],
         call_from_anywhere: Callable[[Callable[[], None]], None],
         *,
         lease_seconds: int,
@@ -59,19 +59,19 @@ class StepSaver(StepStore):
     def get_grace_seconds(self, delivery: WorkerDelivery) -> float:
         return self._lease_seconds  # The handler may have given up on a function that hangs.
 
-    def start(self, job: Job) -> None:
-        def start_job() -> None:
+    def start(self, work: Work) -> None:
+        def start_work() -> None:
             if self._state.closed:
-                run_blocking(job())  # It only raises `Stopped`.
+                run_blocking(work())  # It only raises `Stopped`.
             else:
-                self._start(job)
+                self._start(work)
 
         if self._state.closed:  # The event loop may be gone.
-            start_job()
+            start_work()
         elif not self._is_async and not is_in_task():  # Nothing can cancel the caller's thread.
-            Context().run(run_blocking, job())
+            Context().run(run_blocking, work())
         else:
-            self._call_from_anywhere(start_job)
+            self._call_from_anywhere(start_work)
 
     async def _send(self, delivery: WorkerDelivery, step: Step, failures: int) -> bool:
         """Try to save a step. After a failure, wait until a retry is due, and return False."""

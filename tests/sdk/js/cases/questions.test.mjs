@@ -177,11 +177,12 @@ test("a question that waits never settles, and is the outcome even if the handle
   }
 });
 
-test("a question is sent after the other steps, however long they take", async () => {
+test("a question is sent after the running step, which can take many leases", async () => {
   const handler = (delivery, clock) => {
     const chain = async () => {
-      await delivery.step("a", () => clock.sleep(HOUR));
-      await delivery.step("b", () => clock.sleep(HOUR));
+      await delivery.step("a", () => clock.sleep(10));
+      await delivery.step("b", () => clock.sleep(HOUR / 2));
+      await delivery.step("c", mustNotRun);
     };
     const tool = () => clock.sleep(1).then(() => review(delivery));
     return Promise.all([delivery.step("outer", () => delivery.step("inner", tool)), chain()]);
@@ -220,7 +221,7 @@ test("questions work in steps on a platform without AsyncLocalStorage", async (t
   for (const [handler, steps] of [
     [tool, undefined],
     [(delivery, clock) => delivery.step("outer", () => tool(delivery, clock)), undefined],
-    [(delivery, clock) => Promise.all([review(delivery), slow(delivery, clock, HOUR)]), { slow: null }],
+    [(delivery, clock) => Promise.all([review(delivery), slow(delivery, clock, HOUR / 2)]), { slow: null }],
     [(delivery, clock) => Promise.all([tool(delivery, clock), slow(delivery, clock, 10)]), { slow: null }],
   ]) {
     const job = await runJob(handler);
@@ -264,23 +265,6 @@ test("a step that failed before a question runs again only where the answer allo
     }
     const { row } = await runJob(handler, ...answers);
     assert.deepEqual([row.result, pay.calls], expected);
-  }
-});
-
-test("a caught error that leaves the handler is retried, unless a person has declined", async () => {
-  for (const [answer, expected] of [
-    ["accept", ["paid", 2]],
-    ["decline", ["gave up", 1]],
-  ]) {
-    const pay = failOnce();
-    const handler = ({ ask, step, attempts }) =>
-      step("pay", pay).catch(async (error) => {
-        await ask("retry", "approvals", {});
-        if (attempts === 3) return "gave up";
-        throw error;
-      });
-    const job = await runJob(handler, answer);
-    assert.deepEqual([job.row.result, pay.calls], expected);
   }
 });
 

@@ -206,7 +206,6 @@ async def test_each_call_needs_its_own_approval(build, send, sent):
 async def test_refusal_counts_after_the_rule_has_changed(build, send, sent):
     run = build(Script([[SEND]]), send, needs_approval=lambda: False)
     delivery = make_delivery(answers={"bot:tool:1.1:send": "decline"})
-    object.__setattr__(delivery.event, "answers", {"bot:tool:1.1:send": None})
     assert "did not run" in await run_handler(lambda _: run(), delivery)
     assert not sent
 
@@ -247,7 +246,7 @@ async def test_run_after_a_failed_one_keeps_its_own_results(build):
     script.failing.clear()
     assert await job.run() == ["fallback", "b"]
     assert script.prompts == ["fallback", "b"]
-    del job.steps["bot:model:1"]  # A run that was cancelled has no saved error.
+    del job.steps["restante:caught-errors-1"]  # As after a retry that the handler has asked for.
     assert await job.run() == ["a", "b"]
 
 

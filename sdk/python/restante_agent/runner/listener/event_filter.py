@@ -66,6 +66,7 @@ class SkipCounter:
 
     @hide_locals
     def __call__(self, delivery: WorkerDelivery) -> Action:
+        delivery.must_read_answers = False  # A command or a model gets them with the event.
         action = self._handler(delivery)
         if delivery.skipped:
             with self._lock:

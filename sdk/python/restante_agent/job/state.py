@@ -1,0 +1,140 @@
+"""What the steps and the questions of one run share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Protocol
+
+from restante_agent import errors
+from restante_agent._internal.event_loops import is_in_task, wait_until_done
+from restante_agent._internal.handler_context import HandlerContext
+from restante_agent.client import run_blocking
+from restante_agent.job.calls import Calls
+from restante_agent.job.failures import Failures
+from restante_agent.job.step_results import describe_refusal
+from restante_agent.job.store import Background, StepStore
+from restante_agent.job.unawaited_calls import UnawaitedCalls
+from restante_agent.job.unread_answers import UnreadAnswers
+from restante_agent.types import ClaimedEvent, Step, StopReason
+
+MAX_NAME_LENGTH = 100
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
+
+
+class NameReusedError(ValueError):
+    """A run has used a name twice. A retry could hide that, so the event moves to quarantine."""
+
+    def __init__(self, kind: str, name: str) -> None:
+        super().__init__(
+            f"The {kind} name {name!r} is already used in this run. Give each {kind} its own name. In"
+            f' a loop, add the item\'s ID, as in f"mail-{{mail.id}}". An index is safe only if the'
+            " list comes from a step."
+        )
+
+
+class StepDelivery(Protocol):
+    """The part of a delivery that its steps and questions use."""
+
+    event: ClaimedEvent
+    stop_reason: StopReason | None
+    context: HandlerContext | None
+
+
+class RunState:
+    """The calls, failures and answers of one run.
+
+    Attributes:
+        new_results: The results that this run has saved, by name.
+
+    """
+
+    def __init__(self, delivery: StepDelivery, store: StepStore) -> None:
+        self.delivery, self.store = delivery, store
+        self.get_grace_seconds = partial(store.get_grace_seconds, delivery)
+        self.calls = Calls(self.get_grace_seconds)
+        self.background = Background(store, self.calls)
+        self.unawaited = UnawaitedCalls(self.calls)
+        self.unread = UnreadAnswers(delivery, store, self.calls)
+        self.failures = Failures(delivery.event, self.unread.read)
+        self.new_results: dict[str, Any] = {}
+        self.used_names: set[tuple[str, str]] = set()
+        self._saving_failures: Future[None] | None = None
+
+    def start(self, text: str, work: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
+        """Return the result of a call, or in an async task a coroutine that returns it."""
+        if not is_in_task():
+            return run_blocking(work(is_async=False))
+        return self.unawaited.track(text, work(is_async=True))
+
+    async def begin(self, kind: str, name: str, *, is_async: bool) -> None:
+        """Admit the call of a step or a question, and reserve its name."""
+        await self.calls.raise_if_interrupted(is_async=is_async)
+        self.calls.raise_if_ended()
+        with self.refusing(), self.calls.lock:
+            if (kind, name) in self.used_names:
+                raise NameReusedError(kind, name)
+            self.used_names.add((kind, name))
+            self.calls.add_name(kind, name)
+            self.failures.note_call(name, self.calls.list_enclosing())
+            self.unread.call_count += 1
+
+    @contextmanager
+    def refusing(self) -> Iterator[None]:
+        """Interrupt the run if the block finds a mistake in the handler's call."""
+        try:
+            yield
+        except Exception as error:
+            self.calls.record(error)
+            raise
+
+    async def save(self, step: Step) -> None:
+        """Save a result or a row of failures. Call this in the background."""
+        try:
+            await self.store.save(self.delivery, step)
+        except errors.CONTENT_ERRORS as error:
+            refusal = describe_refusal(step, error)
+            self.calls.record(refusal)  # The handler may no longer wait for the step.
+            raise refusal from error
+
+    async def save_failures(self, *, has_ended: bool = False) -> None:
+        """Save the next row of failures, if there is one. Call this in the background."""
+        while True:
+            with self.calls.lock:
+                if (earlier := self._saving_failures) is None or earlier.done():
+                    if earlier is not None:
+                        earlier.result()  # The log must not have a gap.
+                    if (row := self.failures.take_row(has_ended=has_ended)) is None:
+                        return
+                    saving = self._saving_failures = Future()
+                    break
+            await wait_until_done(earlier, is_async=is_in_task())
+        try:
+            await self.save(row)
+        except BaseException as error:
+            saving.set_exception(error)
+            raise
+        saving.set_result(None)
+
+    def has_unsaved_failures(self, before: str | None = None) -> bool:
+        """Return whether `save_failures` has work that is due, perhaps `before` a step's start."""
+        with self.calls.lock:
+            is_saving = self._saving_failures is not None and not self._saving_failures.done()
+            return is_saving or self.failures.is_unsaved(before)
+
+
+def check_name(kind: str, name: object) -> None:
+    """Raise TypeError or ValueError unless the server accepts `name` for a step or a question."""
+    if not isinstance(name, str):
+        raise TypeError(
+            f"A {kind}'s name must be a string, not {type(name).__name__}. It is the first argument."
+        )
+    if not 1 <= len(name) <= MAX_NAME_LENGTH:
+        raise ValueError(
+            f"A {kind}'s name must have 1 to {MAX_NAME_LENGTH} characters, but it has {len(name)}."
+        )
+    if _SURROGATE.search(name):
+        raise ValueError(f"The {kind} name {name!r} has a lone surrogate. Use valid Unicode.")
