@@ -18,7 +18,7 @@ export interface DeliveryOptions
     string,
     "accept" | "decline" | ({ decision?: Decision; value?: unknown } & Overrides<wire.NamedAnswer>)
   >;
-  /** With a past event, drop this step and all later steps and answers. */
+  /** With a past event, drop this step or failed call, and all later steps and answers. */
   fromStep?: string;
   producer?: Partial<wire.Producer>;
   /** Why the handler must stop. It also aborts the delivery's signal. */
@@ -27,7 +27,7 @@ export interface DeliveryOptions
 
 /**
  * Build the Delivery of a new event's first attempt. The handler gets a copy of `payload`, as JSON.
- * Steps need no server. Pass saved results as `steps`, and read those of a run from `delivery.event.steps`.
+ * Steps need no server. After a run, `delivery.event.steps` has its results and failures, to pass as `steps`.
  *
  * In place of a payload, pass the output of `restante event show ID --json`, parsed, as text or as bytes. That supplies
  * the event with its payload, steps and answers, and the options override those. Parsing it first rounds large integers.
@@ -43,9 +43,10 @@ export function makeDelivery<Payload extends object = any>(
 ): Delivery<Payload>;
 
 /**
- * Run a handler, and return its result. If it waits for an answer, return undefined.
+ * Run a handler as a worker does, and return its result. If it waits for an answer, return undefined.
  * @param delivery A new delivery from makeDelivery().
  * @throws The handler's error, or the error with which a step or a question interrupted it, even if it caught that.
+ *   If the delivery has `steps`, also a Reject with `answer_unread` for a run that completes without reading a refusal.
  */
 export function runHandler<Payload, Result>(
   handler: (delivery: Delivery<Payload>) => Result,

@@ -53,18 +53,26 @@ export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payl
   report(progress: string | wire.JsonObject): void;
   /**
    * Run `work` once for this event, and return its result after the server has saved it. A later run of the handler
-   * gets the saved result without calling `work`. A crash before the save repeats the step, and an error saves nothing.
+   * gets the saved result without calling `work`. A crash before the save repeats the step.
+   *
+   * If the handler catches the function's error and goes on, later runs get a copy of it from the same call, until the
+   * handler asks for a retry by throwing. Test a copy's `name` or `code`, because it may lack your own class.
    * @example
    * const draft = await delivery.step("draft", () => model.write(delivery.payload));
    * @param name 1 to 100 characters, used once in a run. In a loop, add the item's ID. An event has at most 1,000 steps.
-   * @param work A plain or async function. Make choices and check results inside it. Every run gets its result as JSON.
+   * @param work A plain or async function. Make choices, check results and set timeouts inside it. Every run gets its
+   *   result as JSON.
    * @throws The function's error. Any other error interrupts the run: it decides the outcome even if the handler catches
    *   it, and no further step starts.
    */
   step<Value>(name: string, work: () => Value): Promise<AsJson<Awaited<Value>>>;
   /**
-   * Ask an agent or a question inbox once for this event, and return the answer. Without an answer, the promise never
-   * settles. The event then waits without a lease or an attempt, and the handler runs again from its start.
+   * Ask an agent or a question inbox once for this event, and return the answer. Without an answer, the event waits
+   * without a lease or an attempt, and the handler later runs again from its start. The promise then never settles,
+   * unless other steps still run after a lease. In that case, it is rejected with an error named "Waiting".
+   *
+   * After a decline, an edit or a response, read the answer's `decision` or `value`. Until then, no new step starts and
+   * the event cannot complete, so it moves to quarantine with `answer_unread`.
    * @example
    * const review = await delivery.ask("review", "approvals", { text: "Send this?", proposal: draft });
    * if (review.decision === "accept") await delivery.step("send", () => send(review.value));
