@@ -108,17 +108,17 @@ class _SkippingSelector(DefaultSelector):
         return []
 
 
-def run_async(request):
+def run_async(request, make_handler=AsyncHandler):
     loop = asyncio.SelectorEventLoop(selector := _SkippingSelector())
     loop.time = lambda: selector.now
     loop.set_exception_handler(lambda *_: None)  # A handler can abandon a branch that has failed.
     world = World(request)
     world.sleep, tasks = asyncio.sleep, []
     world.start = lambda job: tasks.append(loop.create_task(job(), context=Context()))
-    handler = AsyncHandler(request["job"], world.delivery, world)
+    handler = make_handler(request["job"], world.delivery, world)
     with (
-        patch.object(calls, "elapsed_seconds", loop.time),
-        patch.object(steps, "elapsed_seconds", loop.time),
+        patch.object(calls, "monotonic", loop.time),
+        patch.object(steps, "monotonic", loop.time),
     ):
         try:
             ending = loop.run_until_complete(
@@ -163,6 +163,9 @@ class _Threads:
             self.waiting.append((getcurrent(), futures, deadline))
             self.main.switch()
 
+    async def sleep(self, seconds):
+        self.wait([], seconds)
+
     def run(self, function):
         result = self.submit(function)
         while not result.done():
@@ -178,10 +181,9 @@ class _Threads:
 
 
 class _SimulatedHandler(BlockingHandler):
-    threads: _Threads
-
-    async def sleep(self, seconds):
-        self.threads.wait([], seconds)
+    def __init__(self, job, delivery, world):
+        super().__init__(job, delivery, world)
+        self.threads, self.sleep = world.threads, world.sleep
 
     async def run_lock(self, name, body):
         previous, self.locks[name] = self.locks.get(name), (released := Future())
@@ -199,15 +201,15 @@ class _SimulatedHandler(BlockingHandler):
         return futures
 
 
-def run_in_threads(request):
+def run_in_threads(request, make_handler=_SimulatedHandler):
     world, threads = World(request), _Threads()
-    handler = _SimulatedHandler(request["job"], world.delivery, world)
-    handler.threads, world.sleep = threads, handler.sleep
+    world.threads, world.sleep = threads, threads.sleep
+    handler = make_handler(request["job"], world.delivery, world)
     world.start = lambda job: run_blocking(job())
     with ExitStack() as stack:
-        stack.enter_context(patch.object(calls, "elapsed_seconds", lambda: threads.now))
+        stack.enter_context(patch.object(calls, "monotonic", lambda: threads.now))
         stack.enter_context(patch.object(calls, "current_thread", getcurrent))
-        stack.enter_context(patch.object(steps, "elapsed_seconds", lambda: threads.now))
+        stack.enter_context(patch.object(steps, "monotonic", lambda: threads.now))
         stack.enter_context(patch.object(event_loops, "wait", threads.wait))
         try:
             ending = threads.run(lambda: run_blocking(world.execute(handler, awaits=False)))

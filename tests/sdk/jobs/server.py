@@ -29,6 +29,7 @@ class Event:
         self.keepable: list[tuple[str, int]] = []  # What a copy can keep, with the log's length.
         self.counts: Counter[str] = Counter()
         self.attempts, self.latest, self.is_redriven = 0, None, False
+        self.crashes = 0  # They use attempts too, but never the last one.
 
     def finish(self) -> History:
         """Run the event, and redrive it unless the handler has rejected it."""
@@ -40,6 +41,8 @@ class Event:
                 break
             kind, position = fault = self.job.faults.get(number, (None, 0))
             event = {"steps": self.steps, "answers": self.answers, "redriven": self.is_redriven}
+            event["attempts"] = self.attempts + self.crashes + 1
+            self.crashes += kind == "crash"
             run = self.run({"job": job, "event": event, "counts": self.counts, "fault": fault})
             for entry in run["log"][:position] if kind == "crash" else run["log"]:
                 self._record(*entry)
@@ -103,6 +106,7 @@ class Event:
     def _redrive(self) -> None:
         self._record("redrive", self.history.reason[:13])
         self.history.status, self.attempts, self.is_redriven = "pending", 0, True
+        self.crashes = 0
         if self.latest is not None:
             self.answers[self.latest]["redriven"] = True
 

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { generateText, jsonSchema, stepCountIs, streamText, ToolLoopAgent, tool } from "ai";
+import { APICallError, generateText, jsonSchema, stepCountIs, streamText, ToolLoopAgent, tool } from "ai";
 import { MockLanguageModelV4 } from "ai/test";
 import { currentDelivery, Outage } from "restante-agent";
 import { durable } from "restante-agent/ai-sdk";
@@ -246,7 +246,7 @@ test("a run after a failed one keeps its own results", async () => {
   failing.clear();
   for (const expected of ["fallback", "a"]) {
     assert.deepEqual(await job.run(), [expected, "b"]);
-    delete job.steps["bot:model:1"];
+    delete job.steps["restante:caught-errors-1"]; // As after a retry that the handler has asked for.
   }
   assert.deepEqual(prompts, ["fallback", "b", "a", "b"]);
 });
@@ -259,4 +259,40 @@ test("a model call is aborted when its handler must stop", async () => {
   assert.equal(abortSignal.aborted, false);
   delivery.stop("cancel_requested");
   assert.equal(abortSignal.aborted, true);
+});
+
+test("a model's error that the AI SDK has retried does not return in a replay", async () => {
+  const { settings, sent } = build([[SEND]], { send: { needsApproval: true } });
+  const responseHeaders = { "retry-after-ms": "1" };
+  const errors = [new APICallError({ message: "busy", url: "", statusCode: 429, responseHeaders })];
+  const doGenerate = (call) => (errors.length ? Promise.reject(errors.pop()) : settings.model.doGenerate(call));
+  const agent = durable(new ToolLoopAgent({ id: "bot", ...settings, model: new MockLanguageModelV4({ doGenerate }) }));
+  const job = startJob(async () => (await agent.generate({ prompt: "Go" })).text);
+  await job.run();
+  job.answers[APPROVAL] = "accept";
+  assert.deepEqual([await job.run(), sent], ["Go | sent Hello", ["Hello"]]);
+});
+
+test("a renamed agent does not get past an accepted approval", async () => {
+  const { run, settings } = build([[SEND]], { send: { needsApproval: true } });
+  const first = makeDelivery();
+  await runHandler(run, first);
+  const renamed = durable(new ToolLoopAgent({ id: "helpdesk", ...settings }));
+  const later = makeDelivery({}, { steps: first.event.steps, answers: { [APPROVAL]: "accept" } });
+  const handler = () => renamed.generate({ prompt: "Go" });
+  await assert.rejects(runHandler(handler, later), ({ reason }) => /^answer_unread/.test(reason));
+});
+
+test("a tool that a timeout has aborted also ends the run in a replay", async () => {
+  let controller;
+  const slow = makeTool(() => {
+    controller.abort();
+    throw controller.signal.reason;
+  });
+  const { agent, prompts } = build([[["slow", {}]]], { tools: { slow } });
+  const job = startJob(({ step }) => {
+    controller = new AbortController();
+    return agent.generate({ prompt: "Go", abortSignal: controller.signal }).catch(() => step("fallback", () => "late"));
+  });
+  assert.deepEqual([await job.run(), await job.run(), prompts.length], ["late", "late", 1]);
 });

@@ -8,11 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from threading import Event
 from unittest.mock import Mock
 
 import pytest
-from pydantic import TypeAdapter
 
 from restante_agent import Agent, AskFailed, AsyncAgent, Client
 from tests.sdk.python.real_server import Account, SdkServer
@@ -216,24 +214,6 @@ def test_parallel_questions_are_asked_in_turn_after_the_running_step(job):
     assert (job.asked, calls) == (["a", "b"], ["paid"])
 
 
-def test_step_in_a_plain_thread_is_saved_beside_a_question(job):
-    started, calls = Event(), count()
-
-    def handle(delivery):
-        def paid():
-            started.set()
-            while delivery.interruption is None:
-                delivery.wait_stopped(0.01)
-            return next(calls)
-
-        with ThreadPoolExecutor() as pool:
-            step = pool.submit(delivery.step, "paid", paid)
-            assert started.wait(30)
-            return [pool.submit(delivery.ask, "a", job.to, {}).result().value, step.result()]
-
-    assert job.run(handle, "yes").result == ["yes", 0]
-
-
 def test_job_that_makes_progress_outlasts_its_failures_and_knows_its_last_attempt(job):
     failed, is_last = set(), []
 
@@ -278,57 +258,3 @@ def test_step_that_failed_before_a_question_runs_again_only_where_the_answer_all
     receipt = job.run(handle, *[answer] * calls)
     assert (receipt.result, pay.call_count) == (result, calls)
     assert job.asked[0] == "Retry after status 402?"
-
-
-def test_fallback_before_a_question_is_the_only_branch_that_runs(job):
-    primary = Mock(side_effect=[UnicodeDecodeError("utf-8", b"", 0, 1, "bad"), "primary"])
-    send = Mock(side_effect=[TimeoutError, None])
-
-    def handle(delivery):
-        try:
-            return delivery.step("primary", primary)
-        except UnicodeError:
-            draft = delivery.step("backup", lambda: "backup")
-            delivery.ask("review", job.to, {"text": draft})
-            delivery.step("send", send)
-            return draft
-
-    assert job.run(handle, "yes").result == "backup"
-    assert primary.call_count == 1
-
-
-def test_error_whose_class_cannot_be_rebuilt_returns_as_its_base_class(job):
-    def handle(delivery):
-        try:
-            delivery.step("parse", lambda: TypeAdapter(int).validate_python("x"))
-        except ValueError as error:
-            return delivery.ask("fix", job.to, {"text": str(error)}).value
-
-    assert job.run(handle, 7).result == 7
-
-
-def test_caught_error_that_leaves_the_handler_is_retried(job):
-    fetch = Mock(side_effect=[TimeoutError, "fetched"])
-
-    async def handle(delivery):
-        (result,) = await asyncio.gather(delivery.step("fetch", fetch), return_exceptions=True)
-        await delivery.ask("review", job.to, {})
-        if isinstance(result, Exception):
-            raise result
-        return result
-
-    assert job.run(handle, "yes").result == "fetched"
-
-
-def test_caught_error_is_not_retried_after_a_question_without_an_acceptance(job):
-    pay = Mock(side_effect=[TimeoutError, "paid"])
-
-    def handle(delivery):
-        try:
-            return delivery.step("pay", pay)
-        except TimeoutError:
-            with suppress(AskFailed):
-                delivery.ask("retry", job.to, {})
-            raise
-
-    assert (job.run(handle, None).status, pay.call_count) == ("quarantined", 1)

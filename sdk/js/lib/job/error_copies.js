@@ -31,7 +31,7 @@ export function describeError(error, maxLength, parts = MAX_PARTS) {
   const { cause, errors, stack, message: _, ...own } = error;
   const budget = { room: maxLength, isPartial: false };
   const hasMembers = error instanceof AggregateError;
-  const plain = { name: error.name, ...own, ...(!hasMembers && { errors }) };
+  const plain = { name: error.name, ...(error instanceof Error ? own : error), ...(!hasMembers && { errors }) };
   const described = { kinds: listClasses(error), message, fields: describeValue(plain, budget, MAX_DEPTH + 1) };
   if (budget.isPartial) described.partial = true;
   if (parts > 1 && error.cause !== undefined) described.cause = describeError(error.cause, maxLength >> 2, parts >> 2);
@@ -46,11 +46,11 @@ export function describeError(error, maxLength, parts = MAX_PARTS) {
  */
 export function rebuildError({ message, kinds = [], fields = {}, cause, members, partial = false, ...rest }) {
   if ("value" in rest) return rest.value;
-  const names = [...kinds, fields.name, "Error"];
+  const names = [...(kinds.length ? kinds : [fields.name]), "Error"];
   const { prototype } = names.map((name) => ownClasses.get(name) ?? seenClasses.get(name)).find(Boolean);
   const isError = prototype === Error.prototype || prototype instanceof Error;
   const isNative = kinds[0] === "DOMException";
-  const copy = isNative ? new DOMException(message, fields.name) : isError ? new Error(message) : { message };
+  const copy = isNative ? new DOMException(message, fields.name) : isError ? new Error(message) : {};
   if (!isNative) Object.setPrototypeOf(copy, prototype);
   const parts = { ...(cause && { cause: rebuildError(cause) }), ...(members && { errors: members.map(rebuildError) }) };
   for (const [name, value] of Object.entries({ ...structuredClone(fields), ...parts })) {

@@ -51,7 +51,7 @@ export class Failures {
    * @param {string[]} read The names of the answers that this run reads, in that order.
    * @param {(summary: string, name: string) => void} warn
    */
-  constructor({ steps, answers, redriven }, read, warn) {
+  constructor({ steps, answers, redriven, attempts }, read, warn) {
     this.#answers = Object.keys(answers ?? {});
     this.#read = read;
     this.#warn = warn;
@@ -61,7 +61,9 @@ export class Failures {
     }
     this.#entries = new Map(this.#saved);
     this.#entryCount = [...this.#saved.values()].flat().length;
-    for (const [name, [first]] of redriven ? this.#saved : []) if (first?.on_redrive) this.#set(name, first.on_redrive);
+    // A crash uses an attempt, and a redrive restarts their count.
+    for (const [name, [first]] of redriven && attempts <= 1 ? this.#saved : [])
+      if (first?.on_redrive) this.#set(name, first.on_redrive);
   }
 
   /**

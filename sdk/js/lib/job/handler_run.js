@@ -124,8 +124,7 @@ export class HandlerRun {
     if (own?.outcome && !completes(own) && !interruption) {
       const causes = listCauses("error" in own ? own.error : own.result);
       this.failures.askForRetry(causes, null, !pending && delivery.stopReason === null);
-      const awaitsRedrive = !delivery.event.redriven && !this.store.isTest;
-      if (leaseOutcome(own.outcome) instanceof Reject && awaitsRedrive) this.failures.deferUntilRedrive();
+      if (leaseOutcome(own.outcome) instanceof Reject && !this.store.isTest) this.failures.deferUntilRedrive();
     }
     if (!STOPS_WITH_A_LEASE.includes(delivery.stopReason)) return;
     try {
@@ -206,7 +205,9 @@ export class HandlerRun {
       const finished = new Promise((resolve) => calls.listeners.add(() => isDone() && resolve(null)));
       await store.waitForSteps(delivery, finished, seconds);
     };
-    if (this.interruption || this.questions.pending) await waitFor(() => calls.isQuiet, MAX_WAIT_SECONDS);
+    // A machine that sleeps uses up only one of these minutes.
+    const minutes = this.interruption || this.questions.pending ? MAX_WAIT_SECONDS / 60 : 0;
+    for (let minute = 0; minute < minutes && !calls.isQuiet; minute += 1) await waitFor(() => calls.isQuiet, 60);
     await waitFor(() => calls.isIdle, store.getGraceSeconds(delivery));
     if (calls.isIdle) return;
     for (const { name } of calls.busy) this.warn("A step has outlived its handler, and is not saved", name);

@@ -30,9 +30,10 @@ export class UnreadAnswers {
   #inside = new Map();
   #saved;
   #refusals;
-  /** The refusals that the handler has got, without looking at them. */
+  /** The refusals that the handler has got. */
+  #reached = new Set();
+  /** Those that it has not looked at, and that no step has followed. */
   #received = new Set();
-  #isDeciding = false;
   /** A test's calls have not waited for these. */
   #owed = [];
 
@@ -63,14 +64,18 @@ export class UnreadAnswers {
    * Return an answer for the handler. A refusal counts as read once its decision or value is, because `if (answer)`
    * would pass. Code that gets several answers and then decides need not read them all.
    */
-  watch(name, answer) {
-    if (this.#refusals.includes(name)) this.#received.add(name);
-    else this.markRead([name]);
+  async watch(name, answer) {
+    if (this.#refusals.includes(name)) {
+      await this.#run.store.clock.sleep(0); // No other branch reads its answer while this one is handed over.
+      this.#reached.add(name);
+      this.#received.add(name);
+      this.#run.calls.notify();
+    } else this.markRead([name]);
     for (const field of this.listUnread().length ? ["decision", "value"] : []) {
       const set = (value) => Object.defineProperty(answer, field, { value, writable: true });
       const value = answer[field];
       const get = () => {
-        this.#noteDecision(name);
+        this.markRead(this.listUnread([name, ...this.#received]));
         return value;
       };
       Object.defineProperty(answer, field, { get, set });
@@ -104,16 +109,20 @@ export class UnreadAnswers {
    * @param {string[]} retryAfter
    */
   async waitToStart(call, retryAfter) {
-    if (!this.#isDeciding) this.#received.clear(); // Reading another answer no longer counts for them.
+    this.#received.clear(); // Reading another answer no longer counts for them.
     const unread = this.listUnread([...this.#refusals, ...retryAfter]);
     if (unread.some((name) => this.#mayEnclose(call.name, name))) return;
     await this.wait(call, unread, `start the step ${quote(call.name)}`);
   }
 
-  /** @param {Call} call */
+  /**
+   * Return the wait before a new question, or null. The handler can collect answers before it looks at them.
+   * @param {Call} call
+   */
   waitToAsk(call) {
-    const unread = this.listUnread().filter((name) => !this.#received.has(name));
-    return unread.length ? this.wait(call, unread, `ask the question ${quote(call.name)}`) : null;
+    const isReached = (name) => this.#reached.has(name);
+    const names = this.#run.store.ignoresAnswers ? [] : this.listUnread([...this.#refusals, ...this.#owed]);
+    return names.every(isReached) ? null : this.#hold(call, names, `ask the question ${quote(call.name)}`, isReached);
   }
 
   /**
@@ -133,36 +142,38 @@ export class UnreadAnswers {
   }
 
   /**
-   * Wait until these answers are read. After a lease without a call, refuse `action`.
+   * Wait until these answers are read. A test only has to read them before its run ends.
    * @param {Call} call
    * @param {string[]} names
    * @param {string} action
    */
   async wait(call, names, action) {
+    if (this.#run.store.isTest) this.#owed.push(...names);
+    else if (names.length) await this.#hold(call, names, action, () => false);
+  }
+
+  /**
+   * Wait until these answers are read. After a lease without a call, refuse `action`.
+   * @param {Call} call
+   * @param {string[]} names
+   * @param {string} action
+   * @param {(name: string) => boolean} isEnough Whether an answer need not be read.
+   */
+  async #hold(call, names, action, isEnough) {
     const run = this.#run;
-    if (run.store.isTest) return void this.#owed.push(...names);
-    const isOver = () => run.interruption !== null || run.hasHandlerEnded || !this.listUnread(names).length;
-    for (let idleLeases = 0; this.listUnread(names).length; ) {
+    const listAwaited = () => this.listUnread(names).filter((name) => !isEnough(name));
+    const isOver = () => run.interruption !== null || run.hasHandlerEnded || !listAwaited().length;
+    for (let idleLeases = 0; listAwaited().length; ) {
       const count = this.callCount;
       await run.calls.hold(call, run.waitUntil(isOver, run.store.getGraceSeconds(run.delivery)));
       if (run.interruption || run.hasHandlerEnded) return run.refuse(call);
       run.throwIfStopped(call);
       idleLeases = count === this.callCount ? idleLeases + 1 : 0;
-      const unread = this.listUnread(names);
+      const unread = listAwaited();
       if (unread.length && idleLeases >= (this.#isApproached(call, unread) ? MAX_LEASES : 1)) {
         throw run.interrupt(call, refuse(unread[0], action));
       }
     }
-  }
-
-  #noteDecision(name) {
-    if (this.#unread.has(name)) this.markRead([name]);
-    const others = [...this.#received];
-    if (!others.length) return;
-    this.#isDeciding = true;
-    queueMicrotask(() => (this.#isDeciding = false));
-    // Meanwhile, another branch can start a step without having read its own answer.
-    this.#run.store.clock.sleep(0).then(() => this.markRead(others.filter((other) => this.#received.has(other))));
   }
 
   #mayEnclose(step, name) {

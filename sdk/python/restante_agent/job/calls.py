@@ -15,12 +15,12 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from threading import RLock, Thread, current_thread
+from time import monotonic
 from types import FrameType
 from typing import NoReturn
 
 import anyio.lowlevel
 
-from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.event_loops import find_asyncio_loop, wait_until_done
 from restante_agent._internal.handler_context import current_handler
 from restante_agent._internal.logs import log
@@ -239,8 +239,8 @@ class Calls:
         self, is_done: Callable[[], object], seconds: float, *, is_async: bool
     ) -> None:
         """Wait for a condition that `notify` announces, but not beyond a stop or `seconds`."""
-        deadline = elapsed_seconds() + seconds
-        while (left := deadline - elapsed_seconds()) > 0:
+        deadline = monotonic() + seconds  # While the machine sleeps, no step can end.
+        while (left := deadline - monotonic()) > 0:
             with self.lock:
                 if self._stop_reason or is_done():
                     return
@@ -272,8 +272,8 @@ class Calls:
         # Only under asyncio can a step outlast the cancellation that follows the exception.
         is_trio = is_async and find_asyncio_loop() is None
         patience = MAX_WAIT_SECONDS if is_trio else self._get_grace_seconds()
-        self._raise_at = self._raise_at or elapsed_seconds() + patience
-        seconds = self._raise_at - elapsed_seconds()
+        self._raise_at = self._raise_at or monotonic() + patience
+        seconds = self._raise_at - monotonic()
         await self.wait_until(lambda: not list_busy(), seconds, is_async=is_async)
         if seconds > 0 and not self._stop_reason and (names := list_busy()):
             log.info("Interrupting a handler whose other steps still run names=%s", names[:10])

@@ -78,7 +78,8 @@ class Failures:
         self._called: set[str] = set()
         self._entry_count = sum(map(len, self._entries.values()))
         self.has_new = False
-        for name, entries in self._saved.items() if event.redriven else ():
+        is_after_redrive = event.redriven and event.attempts <= 1  # A crash uses an attempt.
+        for name, entries in self._saved.items() if is_after_redrive else ():
             if entries and "on_redrive" in entries[0]:
                 self._set(name, entries[0]["on_redrive"])
 

@@ -61,7 +61,7 @@ class Job:
         may_be_own = self.calls.cause is None and state.delivery.stop_reason is None
         with self.calls.lock:
             state.failures.ask_for_retry(causes, None, may_be_own=may_be_own)
-            if is_rejection and not (state.store.is_test or state.delivery.event.redriven):
+            if is_rejection and not state.store.is_test:
                 state.failures.defer_until_redrive()
 
     async def _save_failures(self, *, is_async: bool) -> None:

@@ -55,8 +55,7 @@ class Questions:
         if enclosing := tuple(step.name for step in self._calls.list_enclosing()):
             asked.step, asked.enclosing_steps = enclosing[0], enclosing
         if (saved := state.store.find_answer(state.delivery, asked)) is None:
-            unread = state.unread.list_unread()
-            await state.unread.wait(unread, f"ask the question {name!r}", is_async=is_async)
+            await state.unread.wait_to_ask(name, is_async=is_async)
             state.unawaited.check_dropped()
             self._calls.raise_if_stopped()
             await self._wait(asked, is_async=is_async)

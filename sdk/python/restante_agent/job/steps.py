@@ -7,13 +7,13 @@ from collections import ChainMap
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
+from time import monotonic
 from typing import Any, NoReturn
 
 import anyio.lowlevel
 
 from restante_agent import errors
 from restante_agent._internal.checks import is_async_function
-from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.event_loops import is_in_task
 from restante_agent._internal.handler_context import current_handler, use_context
 from restante_agent.job.calls import Call
@@ -219,13 +219,13 @@ class Steps:
         with self._calls.lock:
             failed = self._state.failures.find_steps(list_causes(error))
             self._calls.adopt_strays(call, failed)
-        deadline = elapsed_seconds() + self._state.get_grace_seconds()
+        deadline = monotonic() + self._state.get_grace_seconds()
         while failed and not self._calls.raised:
             if is_async:
                 await anyio.lowlevel.checkpoint()  # A branch can be between two calls.
             if is_quiet():
                 return
-            await self._calls.wait_until(is_quiet, deadline - elapsed_seconds(), is_async=is_async)
+            await self._calls.wait_until(is_quiet, deadline - monotonic(), is_async=is_async)
             if not is_quiet():
                 return
 

@@ -11,13 +11,15 @@ import anyio.lowlevel
 
 from restante_agent.job.calls import Call, Calls
 
+_Created = tuple[str, Coroutine[Any, Any, Any]]
+
 
 class UnawaitedCalls:
     """The coroutines that `step` and `ask` have returned in one run, until they start."""
 
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
-        self._created: dict[Call | None, list[tuple[str, Coroutine[Any, Any, Any]]]] = {}
+        self._created: dict[Call | None, list[_Created]] = {}
         self.dropped: list[str] = []  # Nothing refers to them any more.
 
     def track(self, text: str, coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
@@ -53,11 +55,13 @@ class UnawaitedCalls:
     def _check(self, step: Call | None) -> None:
         unstarted = self._list_unstarted(step)
         self._created.pop(step, None)
+        for _, coroutine in unstarted:
+            coroutine.close()
         if unstarted:
-            self.refuse(unstarted[0])
+            self.refuse(unstarted[0][0])
 
-    def _list_unstarted(self, step: Call | None) -> list[str]:
-        return [text for text, coroutine in self._created.get(step, ()) if _is_new(coroutine)]
+    def _list_unstarted(self, step: Call | None) -> list[_Created]:
+        return [created for created in self._created.get(step, ()) if _is_new(created[1])]
 
 
 class _Awaitable(Coroutine[Any, Any, Any]):
@@ -84,18 +88,24 @@ class _Awaitable(Coroutine[Any, Any, Any]):
     def close(self) -> None:
         self._coroutine.close()
 
-    def __bool__(self) -> NoReturn:  # noqa: PLE0304 - it always raises
-        self._owner.refuse(self._text)
+    def __bool__(self) -> bool:
+        if _is_new(self._coroutine):
+            self._refuse()
+        return True
 
     def __getattr__(self, name: str) -> Any:
         if name in ("decision", "value", "answered_by"):
-            self._owner.refuse(self._text)
+            self._refuse()
         return getattr(self._coroutine, name)
 
     def __del__(self) -> None:
         if _is_new(self._coroutine):
             self._owner.dropped.append(self._text)
             self._coroutine.close()
+
+    def _refuse(self) -> NoReturn:
+        self._coroutine.close()
+        self._owner.refuse(self._text)
 
 
 def _is_new(coroutine: Coroutine[Any, Any, Any]) -> bool:

@@ -79,6 +79,12 @@ class UnreadAnswers:
         if not any(self._may_enclose(step, name) for name in unread):
             await self.wait(unread, f"start the step {step!r}", is_async=is_async)
 
+    async def wait_to_ask(self, question: str, *, is_async: bool) -> None:
+        """Wait until a new question may be asked."""
+        if self._delivery.must_read_answers:
+            names = [*self._refusals, *self._owed]
+            await self._hold(names, f"ask the question {question!r}", is_async=is_async)
+
     async def wait_to_finish(self, step: str, *, is_async: bool) -> None:
         """Wait until a step may be saved, which would make the answers inside it count as read."""
         if unread := self.list_unread():
@@ -93,10 +99,26 @@ class UnreadAnswers:
             self._calls.record(self._refuse(unread[0], "complete the event"))
 
     async def wait(self, names: list[str], action: str, *, is_async: bool) -> None:
-        """Wait until these answers are read. After a lease without a call, refuse `action`."""
+        """Wait until these answers are read. A test only has to read them before its run ends."""
         if self._store.is_test:
             self._owed.update(names)
-            return
+        elif names:
+            await self._hold(names, action, is_async=is_async)
+
+    async def wait_briefly(self, names: Collection[str], *, is_async: bool) -> None:
+        """Give the other branches a moment to read these answers."""
+        if not self._store.is_test and self.list_unread(names):
+            await self._wait_for(names, _BRIEF_SECONDS, is_async=is_async)
+
+    def find_abandoned(self, causes: Sequence[object]) -> Reject | None:
+        """Return the refusal of a wait whose timeout has left the handler, if there is one."""
+        for error, names, action in self._abandoned:
+            if any(error is cause for cause in causes) and (unread := self.list_unread(names)):
+                return self._refuse(unread[0], action)
+        return None
+
+    async def _hold(self, names: list[str], action: str, *, is_async: bool) -> None:
+        """Wait until these answers are read. After a lease without a call, refuse `action`."""
         idle_leases = 0
         while self.list_unread(names):
             count, seconds = self.call_count, self._store.get_grace_seconds(self._delivery)
@@ -112,18 +134,6 @@ class UnreadAnswers:
             unread = self.list_unread(names)
             if unread and idle_leases >= (_MAX_LEASES if self._is_approached(unread) else 1):
                 await self._calls.interrupt(self._refuse(unread[0], action), is_async=is_async)
-
-    async def wait_briefly(self, names: Collection[str], *, is_async: bool) -> None:
-        """Give the other branches a moment to read these answers."""
-        if not self._store.is_test and self.list_unread(names):
-            await self._wait_for(names, _BRIEF_SECONDS, is_async=is_async)
-
-    def find_abandoned(self, causes: Sequence[object]) -> Reject | None:
-        """Return the refusal of a wait whose timeout has left the handler, if there is one."""
-        for error, names, action in self._abandoned:
-            if any(error is cause for cause in causes) and (unread := self.list_unread(names)):
-                return self._refuse(unread[0], action)
-        return None
 
     async def _wait_for(self, names: Collection[str], seconds: float, *, is_async: bool) -> None:
         def is_over() -> object:

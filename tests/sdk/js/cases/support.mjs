@@ -89,12 +89,12 @@ export class FakeInbox {
 
   /** End the latest question of a row, as a person if `fields` is a decision. */
   answer(row, fields) {
-    const { name, step, recipients, payload } = row.questions.at(-1);
+    const { name, step, enclosing_steps, recipients, payload } = row.questions.at(-1);
     const byPerson = { result: { decision: fields, value: payload.proposal ?? null }, answered_by: PERSON };
     const answer = { event_id: "evt_q", status: "completed", result: null, answered_by: null, redriven: false };
     Object.assign(
       answer,
-      { to: recipients[0], question: payload, step },
+      { to: recipients[0], question: payload, step, enclosing_steps },
       typeof fields === "string" ? byPerson : fields,
     );
     row.event.answers = { ...row.event.answers, [name]: answer };

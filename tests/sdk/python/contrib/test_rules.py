@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -269,3 +270,77 @@ async def test_report_adds_to_the_handlers_own(build):
     await run_handler(lambda _: build(Script())(), delivery)
     expected = RunReport(turns=1, input_tokens=15, output_tokens=2, cost_usd=0.5, session_id="s")
     assert (delivery.run, list(get_saved_steps(delivery))) == (expected, ["bot:model:1"])
+
+
+@pytest.fixture
+def short_lease(monkeypatch):
+    monkeypatch.setattr("restante_agent.testing._GRACE_SECONDS", 0.2)
+
+
+@pytest.mark.usefixtures("short_lease")
+async def test_renamed_agent_does_not_get_past_an_accepted_approval(build, send, sent):
+    def make_handler(name):
+        return lambda _: build(Script([[SEND]]), send, name=name, needs_approval=lambda: True)()
+
+    job = Job(make_handler("bot"))
+    await job.run()
+    job.handler, job.answers["bot:tool:1.1:send"] = make_handler("helpdesk"), "accept"
+    with pytest.raises(Reject, match=r"answer_unread.*'bot:tool:1.1:send'"):
+        await job.run()
+    job.handler = make_handler("bot")
+    assert (await job.run(), sent) == ("Go | sent Hello", ["Hello"])
+
+
+async def test_edit_counts_as_read_once_its_tool_is_saved(build, send):
+    job = Job(lambda _: build(Script([[SEND]]), send, needs_approval=lambda: True)())
+    job.answers["bot:tool:1.1:send"] = {"decision": "edit", "value": {"text": "Bye"}}
+    await job.run()
+    job.handler = lambda _: build(Script([[SEND]]), send)()
+    assert await job.run() == "Go | sent Bye"
+
+
+async def test_error_that_the_model_has_seen_outlasts_the_handlers_own(build):
+    calls = []
+
+    def flaky() -> str:
+        calls.append("flaky")
+        raise OSError("No route")
+
+    async def handle(_):
+        raise KeyError(await build(Script([[("flaky", {})]]), flaky)())
+
+    job = Job(handle)
+    for _ in range(2):
+        with pytest.raises(KeyError, match="No route"):
+            await job.run()
+    assert calls == ["flaky"]
+
+
+@pytest.mark.usefixtures("short_lease")
+async def test_limit_of_concurrent_runs_does_not_hold_up_their_approvals(build, send, sent):
+    run = build(Script([[SEND]]), send, needs_approval=lambda: True)
+
+    async def handle(delivery):
+        limit = asyncio.Semaphore(2)
+
+        async def run_limited():
+            async with limit:
+                return await run()
+
+        return await asyncio.gather(*(delivery.step(name, run_limited) for name in "abc"))
+
+    job = Job(handle)
+    while (results := await job.run()) is None:
+        job.answers[job.delivery.interruption.name] = "accept"
+    assert (results, len(job.answers), len(sent)) == (["Go | sent Hello"] * 3, 3, 3)
+
+
+async def test_agent_in_a_step_of_a_thread_pool_asks_for_approval(build, send, sent):
+    run = build(Script([[SEND]]), send, needs_approval=lambda: True)
+
+    def handle(delivery):
+        with ThreadPoolExecutor() as pool:
+            return pool.submit(delivery.step, "mail", lambda: asyncio.run(run())).result()
+
+    assert await asyncio.to_thread(run_handler, handle, delivery := make_delivery()) is None
+    assert (list(get_questions(delivery)), sent) == (["mail/bot:tool:1.1:send"], [])
