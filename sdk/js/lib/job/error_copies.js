@@ -5,6 +5,8 @@ import { isObject } from "../encoding.js";
 const MAX_PARTS = 20;
 /** How many levels of an error's fields it has, as in `error.response.data.code`. */
 const MAX_DEPTH = 3;
+/** An HTTP client attaches its request to its errors. Those fields can have credentials, which must not be saved. */
+const PRIVATE = /^(config|options|req|request)$|authorization|cookie|password|secret|token$|api.?key/i;
 
 /**
  * The classes that every process has, by name.
@@ -94,7 +96,8 @@ function describeValue(value, budget, depth) {
   if (isSimple) return typeof value === "string" ? shorten(value, size) : value;
   const entries = [];
   for (const [key, item] of Object.entries(value)) {
-    const described = describeValue(item, budget, depth - 1);
+    budget.isPartial ||= PRIVATE.test(key);
+    const described = PRIVATE.test(key) ? undefined : describeValue(item, budget, depth - 1);
     if (described === undefined) continue;
     entries.push([shorten(key, key.length), described]);
     budget.room -= key.length;

@@ -132,15 +132,11 @@ export class Failures {
     for (const name of scope) this.#thrown.delete(name);
     const left = new Set(causes);
     const retried = thrown.filter(({ error }) => left.has(error));
-    const [ending] = causes;
-    const isOutcome = [Release, Outage, Reject].some((kind) => ending instanceof kind);
-    const isOwn = isOutcome ? retried.every(({ error }) => error !== ending) : !retried.length;
-    const hasFailedQuestion = causes.some((cause) => cause instanceof AskFailed && cause.questionName !== null);
     // Reading a field of a field that a copy lacks throws a TypeError.
-    const mayLack = ending instanceof TypeError && thrown.some(({ error }) => isPartial(error));
+    const mayLack = causes[0] instanceof TypeError && thrown.some(({ error }) => isPartial(error));
     const strayed = thrown.filter((item) => this.#hasStrayed(item));
     if (strayed.length) this.#warn(STRAYED, strayed[0].name);
-    if (mayBeOwn && isOwn && !hasFailedQuestion && !mayLack) {
+    if (mayBeOwn && isOwn(causes, retried) && !mayLack) {
       retried.push(...thrown.filter((item) => !item.isFinal && !this.#listLaterQuestions(item).length));
     }
     const byName = new Map();
@@ -240,6 +236,18 @@ export class Failures {
 
 /** Return whether an entry makes its call fail again. */
 export const isFailure = (entry) => "message" in entry;
+
+/**
+ * Return whether a function has ended by its own choice, and not by a step or a question.
+ * @param {unknown[]} causes
+ * @param {Failure[]} uncaught
+ */
+function isOwn(causes, uncaught) {
+  if (causes.some((cause) => cause instanceof AskFailed && cause.questionName !== null)) return false;
+  const [ending] = causes;
+  const isOutcome = [Release, Outage, Reject].some((kind) => ending instanceof kind);
+  return isOutcome ? uncaught.every(({ error }) => error !== ending) : !uncaught.length;
+}
 
 /** Return the entries before the first one that is dropped. */
 function dropFrom(entries, isDropped) {

@@ -132,16 +132,13 @@ class Failures:
         """
         names = list(self._raised if names is None else names)
         raised = [failure for name in names for failure in self._raised.pop(name, ())]
-        if any(isinstance(cause, LackingAttributeError) for cause in causes):
-            return
+        if any(type(cause) is LackingAttributeError for cause in causes):
+            return  # The handler has not asked for this retry.
         ids = set(map(id, causes))
         retried = [failure for failure in raised if id(failure.error) in ids]
-        is_outcome = isinstance(causes[0], Release | Outage | Reject)
-        is_own = all(f.error is not causes[0] for f in retried) if is_outcome else not retried
-        is_own &= not any(isinstance(cause, AskFailed) and cause.name for cause in causes)
         if strayed := [failure.name for failure in raised if self._has_strayed(failure)]:
             log.warning(_STRAYED, strayed[0])
-        if may_be_own and is_own:
+        if may_be_own and _is_own(causes, retried):
             retried += [f for f in raised if not (f.is_final or self._list_later_questions(f))]
         by_name: dict[str, _Failure] = {}
         for failure in retried:
@@ -239,6 +236,15 @@ def is_cancellation(error: BaseException) -> bool:
     """Return whether an exception is that of a cancelled task, or of Ctrl-C."""
     is_from_trio = type(error).__module__.startswith("trio") and not isinstance(error, Exception)
     return is_from_trio or isinstance(error, CancelledError | KeyboardInterrupt | GeneratorExit)
+
+
+def _is_own(causes: Sequence[object], uncaught: list[_Failure]) -> bool:
+    """Return whether a function has ended by its own choice, and not by a step or a question."""
+    if any(isinstance(cause, AskFailed) and cause.name for cause in causes):
+        return False
+    if isinstance(ending := causes[0], Release | Outage | Reject):
+        return all(failure.error is not ending for failure in uncaught)
+    return not uncaught
 
 
 def _drop_from(entries: list[Entry], is_dropped: Callable[[Entry], bool]) -> list[Entry]:

@@ -101,6 +101,12 @@ test("a copy has the class, the cause and the plain fields", async () => {
   assert.deepEqual(errors.slice(1), [{ id: 1 }, "x"]);
 });
 
+test("the credentials of a failed request are not saved", async () => {
+  const response = { status: 401, headers: { "set-cookie": "private" } };
+  const copy = await replayError(Object.assign(new Error(), { response, config: { url: "https://private" } }));
+  assert.deepEqual([copy.response, copy.config], [{ status: 401, headers: {} }, undefined]);
+});
+
 test("another process knows only the name of the application's class", async () => {
   const copy = await replayError(new CardError(), (text) => text.replace('["CardError"', '["Unknown"'));
   assert.deepEqual([copy instanceof CardError, copy instanceof Error, copy.name], [false, true, "CardError"]);
