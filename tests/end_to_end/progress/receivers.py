@@ -59,22 +59,22 @@ RECEIVERS = {
 
 
 class CallbackServer(SdkServer):
-    """A server that trusts one local port, on which one receiver runs at a time."""
+    """A server that trusts the local `ports`. `receiver_variables` has the first of them."""
 
     def __init__(
         self, folder: Path, database_url: str | None = None, *, require_signatures: bool = False
     ) -> None:
-        self._port, authority = free_port(), trustme.CA()
+        self.ports, authority = [free_port() for _ in RECEIVERS], trustme.CA()
         ca_file, pem_file = str(folder / "ca.pem"), str(folder / "receiver.pem")
         authority.cert_pem.write_to_path(ca_file)
         authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem_file)
         self.receiver_variables = {
-            "PORT": str(self._port),
+            "PORT": str(self.ports[0]),
             "PEM_FILE": pem_file,
             "RESTANTE_CALLBACK_SECRET": "s" * 32,
         }
         settings = {
-            "RESTANTE_EGRESS_ALLOW": f"localhost:{self._port}",
+            "RESTANTE_EGRESS_ALLOW": ",".join(f"localhost:{port}" for port in self.ports),
             "RESTANTE_EGRESS_CA_FILE": ca_file,
         }
         super().__init__(
@@ -87,16 +87,19 @@ class CallbackServer(SdkServer):
         query = select(EventFailure.trace).filter_by(event_id=decode_id(Prefix.EVENT, event_id))
         return self.served.database.run(lambda session: session.scalar(query)) or ""
 
-    def connect_receiver(self, receiver: Process, variables: Mapping[str, str]) -> None:
+    def connect_receiver(
+        self, receiver: Process, variables: Mapping[str, str], options: str = ""
+    ) -> None:
         """Wait for a receiver, register it with its own environment, and approve it."""
+        port = int(variables["PORT"])
 
         def has_started() -> bool:
             assert receiver.is_running(), receiver.tail()
-            return is_listening(self._port)
+            return is_listening(port)
 
         wait_until(has_started, "the receiver to listen")
-        command = f"callback register https://localhost:{self._port}/hook --project {PROJECT}"
-        output = CliRunner().invoke(main, command, env=variables).output
+        command = f"callback register https://localhost:{port}/hook --project {PROJECT}"
+        output = CliRunner().invoke(main, f"{command} {options}", env=variables).output
         callback_id = output.partition(f"approve it at {self.served.url}/callbacks/")[2].strip()
         assert callback_id, output
         self.administer("POST", f"callbacks/{callback_id}/approve", reason="This is our receiver.")
