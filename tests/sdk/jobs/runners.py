@@ -108,6 +108,11 @@ class _SkippingSelector(DefaultSelector):
         return []
 
 
+def work_for(seconds, result=None):
+    """Let simulated time pass in a handler of `run_async`."""
+    return asyncio.sleep(seconds, result)
+
+
 def run_async(request, make_handler=AsyncHandler):
     loop = asyncio.SelectorEventLoop(selector := _SkippingSelector())
     loop.time = lambda: selector.now

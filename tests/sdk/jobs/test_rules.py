@@ -6,9 +6,9 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from http import HTTPStatus
 from threading import Event as Flag
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -19,11 +19,13 @@ import pytest
 from pydantic import TypeAdapter, ValidationError
 
 from restante_agent import Outage, Reject, current_delivery
+from restante_agent.job.error_copies import rebuild_error
 from restante_agent.job.failures import MAX_ROWS, PREFIX
 from restante_agent.runner.listener.event_filter import SkipCounter
 from restante_agent.testing import get_questions, get_saved_steps, make_delivery, run_handler
+from tests.sdk.jobs.interpreter import StepError
 from tests.sdk.jobs.programs import Job
-from tests.sdk.jobs.runners import run_async, run_in_threads
+from tests.sdk.jobs.runners import run_async, run_in_threads, work_for
 from tests.sdk.jobs.server import Event
 
 pytestmark = pytest.mark.quick
@@ -169,7 +171,7 @@ def test_timeout_is_repeated_instead_of_its_step(act):
 
     async def handle(delivery):
         try:
-            await asyncio.wait_for(delivery.step("scan", lambda: asyncio.sleep(scan())), 5)
+            await asyncio.wait_for(delivery.step("scan", lambda: work_for(scan())), 5)
         except TimeoutError:
             if (await ask(delivery, "skip")).decision != "accept":
                 return "stopped"
@@ -213,7 +215,9 @@ def test_copy_has_the_class_the_text_the_cause_and_the_plain_attributes():
 
     error = LocalError(2, "No such file", "notes.txt")
     error.details, error.__cause__ = {"tries": [1, 2]}, KeyError("path")
+    error.status = HTTPStatus.GONE
     copy = replay_error(error)
+    assert copy.status is HTTPStatus.GONE
     assert (isinstance(copy, LocalError), copy is error, str(copy)) == (True, False, str(error))
     assert (copy.errno, copy.filename, copy.details) == (2, "notes.txt", {"tries": [1, 2]})
     assert (isinstance(copy.__cause__, KeyError), copy.__cause__.args) == (True, ("path",))
@@ -249,7 +253,11 @@ def test_attribute_that_a_copy_lacks_retries_nothing(reads_first, act):
     assert count_calls(card, act) == [1, 1]
 
 
-def test_copy_that_takes_another_branch_is_not_retried(act):
+@pytest.mark.parametrize(
+    ("otherwise", "reason"),
+    [("raise", "OSError"), ("step", "error_changed"), ("return", "error_changed")],
+)
+def test_copy_that_takes_another_branch_stops_the_job(otherwise, reason, act):
     error = OSError()
     error.response = SimpleNamespace(status=402)
     card, mail = fail_once(error), fail_once()
@@ -259,11 +267,46 @@ def test_copy_that_takes_another_branch_is_not_retried(act):
             delivery.step("card", card)
         except OSError as error:
             if not hasattr(error, "response"):
-                raise
+                if otherwise == "raise":
+                    raise
+                return delivery.step("cancel", act) if otherwise == "step" else None
             delivery.step("invoice", act)
-        delivery.step("mail", mail)
+        return delivery.step("mail", mail)
 
-    assert (play(handle).status, count_calls(card, act)) == ("quarantined", [1, 1])
+    assert (play(handle).reason.partition(":")[0], count_calls(card, act)) == (reason, [1, 1])
+
+
+def test_copy_has_the_class_of_a_script_that_is_imported():
+    described = {"classes": [["__main__", "StepError"]], "message": "broken"}
+    assert isinstance(rebuild_error(described), StepError)
+
+
+def test_parallel_copies_arrive_in_the_order_of_their_originals():
+    async def fail(seconds, error):
+        await work_for(seconds)
+        raise error
+
+    async def handle(delivery):
+        slow = delivery.step("slow", lambda: fail(2, KeyError))
+        try:
+            await asyncio.gather(slow, delivery.step("fast", lambda: fail(1, OSError)))
+        except (KeyError, OSError) as error:
+            first = type(error).__name__
+        await delivery.step("wait", lambda: work_for(2))
+        await ask(delivery, "go")
+        return first
+
+    assert play(handle, go="accept").result == "OSError"
+
+
+def test_loser_of_a_race_is_cancelled_again(act):
+    async def handle(delivery):
+        slow = asyncio.create_task(delivery.step("slow", lambda: work_for(9, act())))
+        await delivery.step("fast", lambda: work_for(1))
+        slow.cancel()
+        await ask(delivery, "go")
+
+    assert (play(handle, go="accept").status, act.call_count) == ("completed", 1)
 
 
 @pytest.mark.parametrize("ends", ["raising", "returning"])
@@ -325,13 +368,13 @@ def test_task_group_lets_a_running_step_finish(group, sibling, seconds, act):
 
     async def handle(delivery):
         async def run_sibling():
-            await asyncio.sleep(1)
+            await work_for(1)
             if sibling == "raises" and group is asyncio.TaskGroup:
                 return other()
             return await (ask(delivery, "go") if sibling == "asks" else delivery.step("b", other))
 
         def run_step():
-            return delivery.step("a", lambda: asyncio.sleep(seconds, act()))
+            return delivery.step("a", lambda: work_for(seconds, act()))
 
         async with group() as tasks:
             for function in (run_step, run_sibling):
@@ -346,7 +389,7 @@ def test_step_that_hangs_beside_a_failure_is_given_up_after_a_lease():
 
     async def handle(delivery):
         async with asyncio.TaskGroup() as group:
-            group.create_task(delivery.step("a", lambda: asyncio.sleep(seconds())))
+            group.create_task(delivery.step("a", lambda: work_for(seconds())))
             group.create_task(delivery.step("b", other))
 
     assert (play(handle).status, seconds.call_count) == ("completed", 2)
@@ -355,7 +398,7 @@ def test_step_that_hangs_beside_a_failure_is_given_up_after_a_lease():
 @pytest.mark.parametrize("style", ["wait_for", "timeout", "anyio"])
 def test_timeout_cancels_a_step_just_as_a_sibling_fails(style, act):
     async def work(error=None):
-        await asyncio.sleep(5 if error else 6)
+        await work_for(5 if error else 6)
         if error:
             raise error
         return act()
@@ -380,14 +423,14 @@ def test_timeout_cancels_a_step_just_as_a_sibling_fails(style, act):
 @pytest.mark.parametrize("runs", ["run", "run_until_complete"])
 def test_step_outlasts_the_event_loop_of_a_failed_handler(runs):
     async def gather(delivery):
-        slow = delivery.step("slow", lambda: asyncio.to_thread(time.sleep, 0.05))
+        slow = delivery.step("slow", lambda: asyncio.to_thread(Flag().wait, 0.05))
         await asyncio.gather(slow, delivery.step("bad", lambda: asyncio.to_thread(int, "x")))
 
     with asyncio.Runner() as runner:
         run = asyncio.run if runs == "run" else runner.get_loop().run_until_complete
         with pytest.raises(ValueError, match="literal"):
             run_handler(lambda delivery: run(gather(delivery)), delivery := make_delivery())
-    assert get_saved_steps(delivery) == {"slow": None}
+    assert get_saved_steps(delivery) == {"slow": False}
 
 
 def test_step_is_saved_although_a_plain_thread_has_asked():
@@ -441,13 +484,27 @@ async def drop_question(delivery, act):
     await delivery.step("drop", act)
 
 
+async def keep_question(delivery, act):
+    answer = ask(delivery, "drop")
+    await delivery.step("drop", act)
+    return answer
+
+
 async def forget_last_step(delivery, act):
     delivery.step("send", act)
 
 
 @pytest.mark.parametrize(
     "handler",
-    [forget_in_a_step, keep_in_a_step, check_truth, read_decision, drop_question, forget_last_step],
+    [
+        forget_in_a_step,
+        keep_in_a_step,
+        check_truth,
+        read_decision,
+        drop_question,
+        keep_question,
+        forget_last_step,
+    ],
 )
 def test_call_that_was_not_awaited_stops_the_job_before_it_acts(handler, act):
     delivery = make_delivery()

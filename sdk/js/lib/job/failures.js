@@ -34,6 +34,9 @@ export class Failures {
   #warn;
   #rowCount = 0;
   #entryCount;
+  #nextOrder = 1;
+  /** @type {Failure[]} The incomplete copies. */
+  #copies = [];
   /** @type {Map<string, Entry[]>} */
   #saved = new Map();
   /** @type {Map<string, Entry[]>} */
@@ -61,6 +64,8 @@ export class Failures {
     }
     this.#entries = new Map(this.#saved);
     this.#entryCount = [...this.#saved.values()].flat().length;
+    for (const { order = 0 } of [...this.#saved.values()].flat())
+      this.#nextOrder = Math.max(this.#nextOrder, order + 1);
     // A crash uses an attempt, and a redrive restarts their count.
     for (const [name, [first]] of redriven && attempts <= 1 ? this.#saved : [])
       if (first?.on_redrive) this.#set(name, first.on_redrive);
@@ -104,7 +109,7 @@ export class Failures {
     this.#latest = null;
     if (!isFailure(entry)) {
       const answers = this.#answers.length;
-      entry = { ...this.#describe(error), step: call.parentName, answers, after };
+      entry = { ...this.#describe(error), step: call.parentName, answers, after, order: this.#nextOrder++ };
       this.#set(name, [...(this.#entries.get(name) ?? []).slice(0, thrown.length), entry]);
       this.#unfollowed.add(entry);
       this.#latest = [entry, call.around];
@@ -112,6 +117,14 @@ export class Failures {
     }
     thrown.push({ name, error, entry, position: this.#read.length });
     this.#thrown.set(name, thrown);
+    if (this.#hasStrayed(thrown.at(-1))) this.#copies.push(thrown.at(-1));
+  }
+
+  /** Return a step with an incomplete copy, and the step that has not followed it again. Otherwise, return null. */
+  findStrayed() {
+    this.#copies = this.#copies.filter((failure) => this.#hasStrayed(failure) && this.#thrown.has(failure.name));
+    const found = this.#copies.find(({ entry }) => !this.#answers.includes(entry.next));
+    return found ? [found.name, found.entry.next] : null;
   }
 
   /** Let no other error repeat the failed calls of these steps, because a result rests on them. */

@@ -21,6 +21,7 @@ import {
   Turn,
 } from "./outcomes.js";
 import { Questions } from "./questions.js";
+import { describeChangedError } from "./step_results.js";
 import { Steps } from "./steps.js";
 import { UnreadAnswers } from "./unread_answers.js";
 
@@ -57,6 +58,8 @@ export class HandlerRun {
   #refusals = 0;
   #isAbandoned = false;
   #takesQuestions = true;
+  /** Whether the handler has returned while a question was giving its answer. */
+  #hasLeftQuestion = false;
   /** The calls that were not awaited when they failed. */
   #ignored = [];
   #usedNames = { step: new Set(), question: new Set() };
@@ -94,16 +97,13 @@ export class HandlerRun {
   async execute(handler, outageErrors, log = this.store.log) {
     const ending = await this.#waitForHandler(handler);
     const own = ending && !this.interruption ? this.#addOutcome(ending, outageErrors, log) : null;
-    const isFinishing = own?.outcome instanceof Ack || own?.outcome instanceof Turn;
-    if (isFinishing && this.delivery.event.answers && !this.store.ignoresAnswers && !this.questions.pending) {
-      const refusal = await this.unread.waitToComplete();
-      if (refusal && !this.#findIgnored()) this.interrupt(null, refusal);
-    }
+    if (own?.outcome instanceof Ack || own?.outcome instanceof Turn) await this.#checkPath();
     this.hasHandlerEnded = true;
     this.calls.notify();
     await this.#waitForSteps();
-    // Other branches of a handler that has failed can still replay.
-    if (!completes(own) && this.unread.callCount && !this.#isWaiting) await this.store.clock.sleep(0);
+    // The branches that a handler has left behind can still replay.
+    const hasBranches = this.#hasLeftQuestion || (!completes(own) && this.unread.callCount > 0);
+    if (hasBranches && !this.#isWaiting) await this.store.clock.sleep(0);
     this.#takesQuestions = false;
     const ignored = this.#findIgnored();
     const ended = ignored && completes(own) ? this.#addOutcome(ignored, outageErrors, log) : own;
@@ -112,6 +112,32 @@ export class HandlerRun {
     this.calls.notify();
     this.#stopIgnoring?.();
     return this.#applyInterruption(ended, log);
+  }
+
+  /** Interrupt a run that is about to complete on another path than the runs before it. */
+  async #checkPath() {
+    if (this.questions.pending) return;
+    this.#hasLeftQuestion = [...this.calls.busy].some(({ kind }) => kind === "question");
+    if (this.delivery.event.answers && !this.store.ignoresAnswers) {
+      const refusal = await this.unread.waitToComplete();
+      if (refusal && !this.#findIgnored()) this.interrupt(null, refusal);
+    }
+    if (this.failures.findStrayed()) await this.checkCopies(null).catch(() => {}); // The interruption is recorded.
+  }
+
+  /**
+   * Interrupt a run that is about to act on another path than that of an error's original.
+   * @param {Call | null} call
+   */
+  async checkCopies(call) {
+    const { failures, calls, store, delivery } = this;
+    if (!failures.findStrayed()) return;
+    // The branch that has got the copy may still be on its way.
+    const wait = this.waitUntil(() => !failures.findStrayed(), store.getGraceSeconds(delivery));
+    await (call ? calls.hold(call, wait) : wait);
+    if (!failures.findStrayed()) return;
+    this.throwIfStopped(call);
+    throw this.interrupt(call, new Reject(describeChangedError(failures.findStrayed())));
   }
 
   /**
@@ -297,6 +323,11 @@ export class HandlerRun {
     this.#isAbandoned ||= isEndless || this.store.clock.now() > interruption?.at + MAX_REFUSAL_SECONDS;
     if (isEndless || (interruption ? this.isClosed : this.questions.pending)) return this.suspend(call);
     if (interruption) throw this.interrupt(call, interruption.error);
+    if (this.#hasLeftQuestion && !this.isClosed) {
+      const advice = "Await each branch, for example with for...of in place of forEach().";
+      this.interrupt(null, new TypeError(`The handler has returned before its call ${quote(call.name)}. ${advice}`));
+      return this.suspend(call);
+    }
     // The handler has ended, so its own outcome stands.
     this.#takesQuestions = false; // This refusal could be the reason for one.
     for (const step of call.around) step.isIncomplete = true;
@@ -316,7 +347,7 @@ export class HandlerRun {
     return error;
   }
 
-  /** @param {Call} call */
+  /** @param {Call | null} call */
   throwIfStopped(call) {
     const { stopReason } = this.delivery;
     if (stopReason !== null || this.isClosed)
@@ -352,6 +383,7 @@ export class HandlerRun {
     call.kind = kind;
     this.failures.noteCall(call);
     this.unread.callCount += 1;
+    this.calls.notify();
   }
 
   /** @param {Call[]} calls */

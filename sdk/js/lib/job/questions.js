@@ -51,6 +51,7 @@ export class Questions {
     if (!Object.hasOwn(answers ?? {}, name)) {
       const reading = run.unread.waitToAsk(call);
       if (reading) await reading;
+      if (run.failures.findStrayed()) await run.checkCopies(call);
       return this.#wait(call, question);
     }
     const answer = answers[name];

@@ -13,6 +13,12 @@ export const describeLimit = (name) =>
   `step_invalid: The step ${quote(name)} exceeds the limit, because an event can have at most 1,000 steps. ` +
   "Do more work in each step, or split the work into several events.";
 
+/** @param {string[]} names The step that has failed, and the one that has followed it. */
+export const describeChangedError = ([name, following]) =>
+  `error_changed: After the error of the step ${quote(name)}, an earlier run has called the step ${quote(following)}, ` +
+  "but this run has not. It has only a copy of that error, which may lack the class or a field. Make the handler test " +
+  "the error's name or code, and redrive the event. For new events, you can also catch the error inside the step.";
+
 /** Return the reason of the rejection for a result that is not JSON. It omits the keys that `error` names. */
 export function describeInvalid(name, error) {
   const kind = / is (of type \w+|NaN|-?Infinity), which JSON cannot represent\.[^.]+\.$/.exec(error?.message)?.[1];

@@ -24,6 +24,7 @@ export class Steps {
   /** The names of the saved and the unfinished steps, which count towards the limit. */
   #countedNames;
   #savingFailures = Promise.resolve();
+  #turns = [];
 
   /** @param {HandlerRun} run */
   constructor(run) {
@@ -46,7 +47,7 @@ export class Steps {
     if (isFailure(entry) && !(skipsFailures && this.isSaved(name))) {
       const inside = unread.listInside(name);
       unread.markRead(inside.filter((question) => entry.after?.includes(question) ?? true));
-      await null; // The calls that are made together with this one do not follow its error.
+      await this.#waitForTurn(entry.order ?? 0);
       throw this.#fail(call, rebuildError(entry));
     }
     try {
@@ -79,6 +80,15 @@ export class Steps {
     return this.#savingFailures;
   }
 
+  /** Throw the copies of parallel calls in their old order, because Promise.all() takes the first. */
+  #waitForTurn(order) {
+    const release = () => {
+      for (const { resolve } of this.#turns.splice(0).sort((a, b) => a.order - b.order)) resolve();
+    };
+    if (!this.#turns.length) this.#run.store.clock.sleep(0).then(release);
+    return new Promise((resolve) => this.#turns.push({ order, resolve }));
+  }
+
   /**
    * Wait until a new step may start.
    * @param {Call} call
@@ -94,6 +104,7 @@ export class Steps {
     // A shutdown could cut off a new step, so the handler stops between two steps.
     if (store.isStopping && !calls.running.size) this.#delivery.stop("shutdown");
     await run.unread.waitToStart(call, retryAfter);
+    await run.checkCopies(call);
     await this.#interrupting(call, async () => {
       if (this.#countedNames.add(call.name).size > MAX_STEPS) throw new Reject(describeLimit(call.name));
       run.throwIfStopped(call);

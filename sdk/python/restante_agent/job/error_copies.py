@@ -6,6 +6,7 @@ import inspect
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from enum import Enum
 from functools import partial, reduce
 from typing import Any, NoReturn
 
@@ -35,17 +36,8 @@ def describe_error(
             describe_error(member, max_length // len(members), share) for member in members
         ]
         return {"message": text, "members": described}
-    fields, lacks, room = {}, [], max_length
-    for name, value in _list_attributes(error).items():
-        if name == "args" and len(value) == 1 and value[0] is str(error):
-            continue  # The copy gets its text as its argument.
-        size = _measure(value)
-        if size is not None and size <= room:
-            fields[name], room = _json.copy(value), room - size
-        elif name != "args":
-            lacks.append(name)
-    classes = [[kind.__module__, kind.__qualname__] for kind in type(error).__mro__[:-2]]
-    entry = {"classes": classes, "message": text, "fields": fields, "lacks": lacks}
+    classes = [_name_class(kind) for kind in type(error).__mro__[:-2]]
+    entry = {"classes": classes, "message": text, **_describe_attributes(error, max_length)}
     if error.__cause__ is not None and parts > 1:
         entry["cause"] = describe_error(error.__cause__, max_length // 4, parts // 4)
     return entry
@@ -58,7 +50,7 @@ def rebuild_error(described: Mapping[str, Any]) -> BaseException:
         return BaseExceptionGroup(title, list(map(rebuild_error, members)))
     for index, (module, name) in enumerate(described.get("classes", ())):
         with suppress(Exception):
-            if issubclass(base := _find_class(module, name), BaseException):
+            if issubclass(base := _find_class(module, name, BaseException), BaseException):
                 return _build_copy(base, described, is_base=index > 0)
     return _build_copy(Exception, {"message": described["message"]}, is_base=True)
 
@@ -87,6 +79,28 @@ def list_causes(error: object, links: Sequence[str] = ("__cause__",)) -> list[ob
     return found
 
 
+def _describe_attributes(error: BaseException, room: int) -> dict[str, Any]:
+    """Return the `fields` that fit into `room`, the classes of its `enums`, and what it `lacks`."""
+    described: dict[str, Any] = {"fields": {}, "lacks": []}
+    for name, given in _list_attributes(error).items():
+        if name == "args" and len(given) == 1 and given[0] is str(error):
+            continue  # The copy gets its text as its argument.
+        value = given.value if isinstance(given, Enum) else given
+        if (size := _measure(value)) is None or size > room:
+            described["lacks"] += [name] if name != "args" else []
+            continue
+        described["fields"][name], room = _json.copy(value), room - size
+        if value is not given:
+            described.setdefault("enums", {})[name] = _name_class(type(given))
+        elif name != "args" and repr(described["fields"][name]) != repr(value):
+            described["partial"] = True  # For example, a tuple has become a list.
+    return described
+
+
+def _name_class(kind: type) -> list[str]:
+    return [kind.__module__, kind.__qualname__]
+
+
 def _list_attributes(error: BaseException) -> dict[str, Any]:
     """Return the attributes of an error, including slots such as `errno`."""
     slots = (
@@ -108,23 +122,34 @@ def _measure(value: Any) -> int | None:
     return None
 
 
-def _find_class(module: str, name: str) -> Any:
-    if "<locals>" not in name:
+def _find_class(module: str, name: str, root: type) -> Any:
+    """Return a loaded subclass of `root`. A script's classes have another module once it is imported."""
+    with suppress(KeyError, AttributeError):
         return reduce(getattr, name.split("."), sys.modules[module])
-    kinds: list[type] = [Exception]
-    for kind in kinds:
-        kinds += reversed(kind.__subclasses__())  # The latest definition comes first.
-    return next(kind for kind in kinds if (kind.__module__, kind.__qualname__) == (module, name))
+    kinds = [root]
+    for kind in kinds:  # A class that a function defines has no other name. The latest comes first.
+        modules = {module, kind.__module__}
+        is_near = len(modules) == 1 or "__main__" in modules
+        if kind.__qualname__ == name and is_near and _MARK not in vars(kind):
+            return kind
+        kinds += reversed(kind.__subclasses__())
+    raise LookupError(name)
 
 
 def _build_copy(base: Any, described: Mapping[str, Any], *, is_base: bool) -> BaseException:
     message, is_pydantic = described["message"], hasattr(base, "from_exception_data")
     lacks = [*described.get("lacks", ()), *_PYDANTIC_METHODS * is_pydantic]
+    fields = {"args": [message], **_json.copy(described.get("fields", {}))}
+    for name, place in described.get("enums", {}).items():
+        try:
+            fields[name] = _find_class(place[0], place[1], Enum)(fields[name])
+        except (LookupError, ValueError):
+            lacks.append(name)
     members = {name: property(partial(_refuse, name)) for name in lacks}
-    own = {_MARK: is_base or bool(lacks), "__str__": lambda _: message}
+    own = {_MARK: is_base or bool(lacks) or "partial" in described, "__str__": lambda _: message}
     kind: Any = type(base.__name__, (base,), members | own)
     error: BaseException = kind.from_exception_data("", []) if is_pydantic else kind.__new__(kind)
-    for field, value in {"args": [message], **_json.copy(described.get("fields", {}))}.items():
+    for field, value in fields.items():
         with suppress(AttributeError):  # Some slots are read-only.
             object.__setattr__(error, field, value)
     if cause := described.get("cause"):

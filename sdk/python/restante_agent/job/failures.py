@@ -10,6 +10,7 @@ of some step names, which have one entry for each call. Besides `describe_error`
     step        The step in whose function the call was.
     answers     How many answers the event had.
     after       The open question, and the refusals and inner answers that the run had read.
+    order       A number that grows with each failure.
     next        The call that followed directly, which shows how the handler went on.
     on_redrive  The entries that replace those of this name once the event is redriven.
     retry       The questions that a retry waits for. With no other field, the entry is no failure.
@@ -20,6 +21,7 @@ from __future__ import annotations
 from asyncio import CancelledError
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import count
 from typing import Any
 
 from restante_agent._internal.logs import log
@@ -77,7 +79,10 @@ class Failures:
         self._latest: tuple[Entry, list[Call]] | None = None  # The last call's, if it is new.
         self._called: set[str] = set()
         self._entry_count = sum(map(len, self._entries.values()))
-        self.has_new = False
+        orders = (entry.get("order", 0) for entries in self._saved.values() for entry in entries)
+        self._orders = count(max(orders, default=0) + 1)
+        self._copies: list[_Failure] = []  # The incomplete ones.
+        self.has_new = self._has_failed = False
         is_after_redrive = event.redriven and event.attempts <= 1  # A crash uses an attempt.
         for name, entries in self._saved.items() if is_after_redrive else ():
             if entries and "on_redrive" in entries[0]:
@@ -106,11 +111,19 @@ class Failures:
         if not is_failure(entry):
             unused_retry = {} if call.has_started else entry
             entry = {**self._describe(call, error), **unused_retry, "step": _get_parent(call)}
-            entry |= {"answers": len(self._answers), "after": after}
+            entry |= {"answers": len(self._answers), "after": after, "order": next(self._orders)}
             self._set(call.name, [*self._entries.get(call.name, [])[: len(raised)], entry])
             self._unfollowed[id(entry)], self._latest = entry, (entry, call.enclosing)
             self.has_new = True
-        raised.append(_Failure(call.name, error, entry, len(self._read)))
+        raised.append(failure := _Failure(call.name, error, entry, len(self._read)))
+        if self._has_strayed(failure):
+            self._copies.append(failure)
+
+    def find_strayed(self) -> tuple[str, str] | None:
+        """Return a step with an incomplete copy, and the step that has not followed it again."""
+        self._copies = [f for f in self._copies if self._has_strayed(f) and f.name in self._raised]
+        pairs = ((failure.name, failure.entry["next"]) for failure in self._copies)
+        return next((pair for pair in pairs if pair[1] not in self._answers), None)
 
     def keep(self, names: Iterable[str]) -> None:
         """Let no other error repeat the failed calls of these steps, because a result rests on them."""
@@ -130,6 +143,7 @@ class Failures:
             may_be_own: Whether an error that is no step's repeats all since the last question.
 
         """
+        self._has_failed |= names is None
         names = list(self._raised if names is None else names)
         raised = [failure for name in names for failure in self._raised.pop(name, ())]
         if any(type(cause) is LackingAttributeError for cause in causes):
@@ -167,13 +181,15 @@ class Failures:
         return bool(self._changed) and is_first
 
     def take_row(self, *, has_ended: bool = False) -> Step | None:
-        """Return the row that saves the changes, or None. It omits failures that nothing has followed.
+        """Return the row that saves the changes, or None.
 
-        If the run `has_ended` to continue later, it omits only such cancellations.
+        Unless the run `has_ended` to continue later, it omits the failures that nothing has followed.
+        But a cancellation can arrive after the call that follows it.
         """
 
         def is_omitted(entry: Entry) -> bool:
-            return id(entry) in self._unfollowed and (not has_ended or "cancelled" in entry)
+            is_due = has_ended or ("cancelled" in entry and not self._has_failed)
+            return id(entry) in self._unfollowed and not is_due
 
         due = {name: _drop_from(self._entries[name], is_omitted) for name in self._changed}
         if all(entries == self._saved.get(name, []) for name, entries in due.items()):

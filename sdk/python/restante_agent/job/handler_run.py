@@ -7,7 +7,7 @@ import inspect
 import operator
 import types
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import Context
 from typing import Any
 
@@ -75,8 +75,8 @@ class HandlerRun:
         action, self._delivery.context = None, self._context
         try:
             action = await self._call(handler, scope, awaits=awaits)
-            if self._delivery.event.answers:
-                await self._check_answers(action)
+            if isinstance(action, Ack | Turn) and not self._delivery.interruption:
+                await self._check_path()
         finally:
             if job := self._delivery.end():
                 returned = self.result if self.error is None else self.error
@@ -101,7 +101,7 @@ class HandlerRun:
                         raise
                     self.error = raised
             if (job := delivery.started_job) and job.calls.cause is None:
-                job.state.unawaited.check_handler()
+                await job.state.unawaited.check_returned(None, is_async=self._is_async)
             return action_for_result(delivery, result)
         except BaseException as error:
             if isinstance(error, HandlerDidNotRun) or outcomes.comes_from_outside(error):
@@ -111,14 +111,14 @@ class HandlerRun:
         finally:
             current_handler.reset(token)
 
-    async def _check_answers(self, action: Action | None) -> None:
+    async def _check_path(self) -> None:
+        """Interrupt a run that is about to complete on another path than the runs before it."""
         delivery = self._delivery
-        if (
-            isinstance(action, Ack | Turn)
-            and delivery.must_read_answers
-            and not delivery.interruption
-        ):
+        if delivery.event.answers and delivery.must_read_answers:
             await delivery.job.state.unread.wait_to_complete(is_async=self._is_async)
+        if (job := delivery.started_job) and not delivery.interruption:
+            with suppress(errors.HandlerExit):  # The interruption is recorded.
+                await job.state.check_copies(is_async=self._is_async)
 
     def _apply_interruption(self, job: Job, action: Action | None) -> Action | None:
         """Return what to send. The handler's own `action` cannot undo an interruption."""

@@ -41,7 +41,9 @@ class Questions:
                 )
             asked = Waiting(build_publication(to, payload, fields, QUESTION_TYPE), name)
             _json.dumps(asked.question.as_json())
-        return self._state.start(f"delivery.ask({name!r}, ...)", partial(self._ask, name, asked))
+        return self._state.start(
+            f"delivery.ask({name!r}, ...)", partial(self._ask, name, asked), is_question=True
+        )
 
     def add_suspects(self, asked: Waiting) -> None:
         """Count the steps that a plain thread's question has interrupted as being around it."""
@@ -56,6 +58,7 @@ class Questions:
             asked.step, asked.enclosing_steps = enclosing[0], enclosing
         if (saved := state.store.find_answer(state.delivery, asked)) is None:
             await state.unread.wait_to_ask(name, is_async=is_async)
+            await state.check_copies(is_async=is_async)
             state.unawaited.check_dropped()
             self._calls.raise_if_stopped()
             await self._wait(asked, is_async=is_async)

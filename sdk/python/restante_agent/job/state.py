@@ -15,7 +15,7 @@ from restante_agent._internal.handler_context import HandlerContext
 from restante_agent.client import run_blocking
 from restante_agent.job.calls import Calls
 from restante_agent.job.failures import Failures
-from restante_agent.job.step_results import describe_refusal
+from restante_agent.job.step_results import describe_changed_error, describe_refusal
 from restante_agent.job.store import Background, StepStore
 from restante_agent.job.unawaited_calls import UnawaitedCalls
 from restante_agent.job.unread_answers import UnreadAnswers
@@ -64,11 +64,13 @@ class RunState:
         self.used_names: set[tuple[str, str]] = set()
         self._saving_failures: Future[None] | None = None
 
-    def start(self, text: str, work: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
+    def start(
+        self, text: str, work: Callable[..., Coroutine[Any, Any, Any]], *, is_question: bool = False
+    ) -> Any:
         """Return the result of a call, or in an async task a coroutine that returns it."""
         if not is_in_task():
             return run_blocking(work(is_async=False))
-        return self.unawaited.track(text, work(is_async=True))
+        return self.unawaited.track(text, work(is_async=True), is_question=is_question)
 
     async def begin(self, kind: str, name: str, *, is_async: bool) -> None:
         """Admit the call of a step or a question, and reserve its name."""
@@ -81,6 +83,23 @@ class RunState:
             self.calls.add_name(kind, name)
             self.failures.note_call(name, self.calls.list_enclosing())
             self.unread.call_count += 1
+        self.calls.notify()
+
+    async def check_copies(self, *, is_async: bool) -> None:
+        """Interrupt a run that is about to act on another path than that of an error's original."""
+
+        def find_strayed() -> tuple[str, str] | None:
+            with self.calls.lock:
+                return self.failures.find_strayed()
+
+        if find_strayed() is None:
+            return
+        with self.calls.holding():  # The branch that has got the copy may still be on its way.
+            seconds = self.get_grace_seconds()
+            await self.calls.wait_until(lambda: not find_strayed(), seconds, is_async=is_async)
+        if strayed := find_strayed():
+            self.calls.raise_if_stopped()
+            await self.calls.interrupt(describe_changed_error(*strayed), is_async=is_async)
 
     @contextmanager
     def refusing(self) -> Iterator[None]:

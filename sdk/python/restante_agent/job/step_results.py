@@ -135,6 +135,16 @@ def describe_refusal(step: Step, error: errors.ApiError) -> Reject:
     )
 
 
+def describe_changed_error(name: str, following: str) -> Reject:
+    """Return the rejection for a run that treats the copy of an error unlike its original."""
+    return Reject(
+        f"error_changed: After the error of the step {name!r}, an earlier run has called the step"
+        f" {following!r}, but this run has not. It has only a copy of that error, which lacks the"
+        " class or an attribute. Make the handler take the same branch, and redrive the event. For"
+        " new events, catch the error inside the step's function."
+    )
+
+
 def describe_step_limit(name: str) -> Reject:
     """Return the rejection for a step beyond `MAX_STEPS`."""
     return Reject(

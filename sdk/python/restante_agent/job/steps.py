@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections import ChainMap
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
+from operator import itemgetter
 from time import monotonic
 from typing import Any, NoReturn
 
@@ -14,7 +16,7 @@ import anyio.lowlevel
 
 from restante_agent import errors
 from restante_agent._internal.checks import is_async_function
-from restante_agent._internal.event_loops import is_in_task
+from restante_agent._internal.event_loops import find_asyncio_loop, is_in_task
 from restante_agent._internal.handler_context import current_handler, use_context
 from restante_agent.job.calls import Call
 from restante_agent.job.error_copies import list_causes, rebuild_error
@@ -35,6 +37,7 @@ class Steps:
         saved = state.delivery.event.steps or ()
         self._counted = {name for name in saved if not name.startswith(PREFIX)}  # Or running.
         self._running_functions = 0
+        self._turns: dict[asyncio.AbstractEventLoop, list[tuple[int, asyncio.Future[None]]]] = {}
 
     @property
     def is_waiting(self) -> bool:
@@ -102,7 +105,22 @@ class Steps:
             raise rebuild_error({"classes": [["builtins", "TimeoutError"]], "message": message})
         # The error could cancel a branch before that has come as far as in the earlier run.
         await unread.wait_briefly(reached, is_async=is_async)
+        if loop := find_asyncio_loop():
+            await self._wait_for_turn(loop, entry.get("order", 0))
         raise rebuild_error(entry)
+
+    def _wait_for_turn(self, loop: asyncio.AbstractEventLoop, order: int) -> Awaitable[None]:
+        """Raise the copies of parallel calls in their old order, because `gather` takes the first."""
+
+        def release() -> None:
+            for _, turn in sorted(self._turns.pop(loop), key=itemgetter(0)):
+                if not turn.done():
+                    turn.set_result(None)
+
+        if loop not in self._turns:
+            loop.call_later(0.001, release)
+        self._turns.setdefault(loop, []).append((order, turn := loop.create_future()))
+        return turn
 
     async def _wait_for_cancellation(self, entry: Entry, *, is_async: bool) -> None:
         """Wait for the same timeout or sibling to cancel a call, unless that holds up other calls."""
@@ -120,7 +138,8 @@ class Steps:
         """Wait until a new step may start."""
         state, store, delivery = self._state, self._state.store, self._delivery
         await state.unread.wait_to_start(name, entry.get("retry", ()), is_async=is_async)
-        state.unawaited.check_dropped()
+        await state.check_copies(is_async=is_async)
+        await state.unawaited.check_questions(is_async=is_async)
         with self._calls.lock:
             is_too_many = len(self._counted) >= MAX_STEPS
             self._counted.add(name)
@@ -147,7 +166,7 @@ class Steps:
             self._calls.raise_if_ended()
             if (cause := self._calls.cause) is not None:
                 await self._calls.interrupt(cause, is_async=is_async)
-        await state.unawaited.check_step(call, is_async=is_async)
+        await state.unawaited.check_returned(call, is_async=is_async)
         result = form.validate(result)
         await state.unread.wait_to_finish(call.name, is_async=is_async)
         if call.name not in self.saved:

@@ -11,6 +11,8 @@ import anyio.lowlevel
 
 from restante_agent.job.calls import Call, Calls
 
+_START_TURNS = 10
+"""How many turns of the event loop a call gets to start in a task of its own."""
 _Created = tuple[str, Coroutine[Any, Any, Any]]
 
 
@@ -20,11 +22,16 @@ class UnawaitedCalls:
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
         self._created: dict[Call | None, list[_Created]] = {}
+        self._questions: list[_Created] = []
         self.dropped: list[str] = []  # Nothing refers to them any more.
 
-    def track(self, text: str, coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+    def track(
+        self, text: str, coroutine: Coroutine[Any, Any, Any], *, is_question: bool
+    ) -> Coroutine[Any, Any, Any]:
         """Return what the handler awaits for a call, whose source code is about `text`."""
         self._created.setdefault(self._calls.current_step, []).append((text, coroutine))
+        if is_question:
+            self._questions.append((text, coroutine))
         return _Awaitable(text, coroutine, self)
 
     def check_dropped(self) -> None:
@@ -32,16 +39,23 @@ class UnawaitedCalls:
         if self.dropped:
             self.refuse(self.dropped[0])
 
-    async def check_step(self, step: Call, *, is_async: bool) -> None:
-        """Interrupt the run if a step's function has returned, and one of its calls has not started."""
+    async def check_questions(self, *, is_async: bool) -> None:
+        """Interrupt the run if a new step could act before a question that has not started."""
+        self.check_dropped()
+        for _ in range(_START_TURNS):
+            unstarted = [created for created in self._questions if _is_new(created[1])]
+            if not (unstarted and is_async and self._calls.cause is None):
+                return
+            await anyio.lowlevel.checkpoint()
+        self._refuse_first(unstarted)
+
+    async def check_returned(self, step: Call | None, *, is_async: bool) -> None:
+        """Interrupt the run if a step's function or the handler has left a call that has not started."""
         if is_async and self._list_unstarted(step):
             await anyio.lowlevel.checkpoint()  # A new task starts now.
-        self._check(step)
-        self.check_dropped()
-
-    def check_handler(self) -> None:
-        """Interrupt the run if the handler has returned, and one of its calls has not started."""
-        self._check(None)
+        unstarted = self._list_unstarted(step)
+        self._created.pop(step, None)
+        self._refuse_first(unstarted)
         self.check_dropped()
 
     def refuse(self, text: str) -> NoReturn:
@@ -52,9 +66,7 @@ class UnawaitedCalls:
         self._calls.record(error)
         raise error
 
-    def _check(self, step: Call | None) -> None:
-        unstarted = self._list_unstarted(step)
-        self._created.pop(step, None)
+    def _refuse_first(self, unstarted: list[_Created]) -> None:
         for _, coroutine in unstarted:
             coroutine.close()
         if unstarted:

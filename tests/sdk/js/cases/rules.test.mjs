@@ -129,6 +129,38 @@ test("a copy that takes another branch is not retried", async () => {
   }
 });
 
+test("a copy that leads to another step stops the job", async () => {
+  const card = counted(Object.assign(new Error(), { response: new Response("", { status: 402 }) }));
+  const mail = counted(new Error());
+  const row = await play(async ({ step }) => {
+    const fallBack = ({ response }) =>
+      response?.status === 402 ? step("invoice", counted()) : step("end", mustNotRun);
+    await step("card", card).catch(fallBack);
+    await step("mail", mail);
+  });
+  assert.match(row.reason, /^error_changed: .*"card".*"invoice"/);
+});
+
+test("parallel copies arrive in the order of their originals", async () => {
+  async function handler(delivery, clock) {
+    const fail = (name, seconds) => delivery.step(name, () => clock.sleep(seconds).then(counted(new Error(name))));
+    const first = await Promise.all([fail("slow", 2), fail("fast", 1)]).catch(({ message }) => message);
+    await ask(delivery, "go");
+    return first;
+  }
+  assert.equal((await play(handler, "accept")).result, "fast");
+});
+
+test("a handler that does not await its branches does not complete without their steps", async () => {
+  const branch = async ({ ask, step }) => {
+    if ((await ask("send", "approvals", {})).decision !== "accept") return;
+    await step("draft", counted());
+    await step("send", counted());
+  };
+  const running = runHandler((delivery) => void branch(delivery), makeDelivery({}, { answers: { send: "accept" } }));
+  await assert.rejects(running, /Await each branch/);
+});
+
 test("a lock and a question do not wait for each other", async () => {
   const handler = (delivery) => {
     let lock = Promise.resolve();
