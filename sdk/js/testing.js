@@ -5,7 +5,6 @@ import { checkFunction, escapeLog, HANDLER_OPTIONS } from "./lib/handler_options
 import { Delivery } from "./lib/job/delivery.js";
 import { MAX_ROWS, PREFIX } from "./lib/job/failures.js";
 import { HandlerRun } from "./lib/job/handler_run.js";
-import { Reject } from "./lib/job/outcomes.js";
 import { copyJson, stringifyJson } from "./lib/json.js";
 import { checkNames, omitUndefined, toSnakeCase } from "./lib/options.js";
 import { readPastEvent } from "./lib/past_events.js";
@@ -117,8 +116,6 @@ export async function runHandler(handler, delivery) {
   if (run.hasHandlerEnded) throw new ConfigurationError("This delivery has run already. Make a new one for each run.");
   const ending = await run.execute(handler, [], NO_LOG);
   if ("error" in ending) throw ending.error;
-  const isOwnReject = ending.result === Reject || ending.result instanceof Reject;
-  if (ending.outcome instanceof Reject && !isOwnReject) throw ending.outcome; // The result cannot be stored.
   return ending.result;
 }
 

@@ -18,14 +18,12 @@ from restante_agent.client import run_blocking
 from restante_agent.job.delivery import Delivery, RunningDelivery
 from restante_agent.job.failures import MAX_ROWS, PREFIX
 from restante_agent.job.handler_run import HandlerRun
-from restante_agent.job.outcomes import instantiate_outcome
 from restante_agent.job.state import check_name
 from restante_agent.job.step_results import MAX_BYTES, MAX_STEPS
 from restante_agent.job.store import StepStore, Work
 from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from restante_agent.types.inbox import Producer
-from restante_agent.types.outcomes import Reject
 from restante_agent.types.publishing import build_publication
 
 __all__ = ["get_questions", "get_saved_steps", "make_delivery", "run_handler"]
@@ -120,8 +118,6 @@ def run_handler(handler: Callable[[Delivery], Any], delivery: Delivery) -> Any:
         error = run.error if isinstance(own.interruption, Waiting | None) else own.interruption
         if error is not None:
             raise error
-        if isinstance(action, Reject) and not isinstance(instantiate_outcome(run.result), Reject):
-            raise action  # The result cannot be stored.
         return run.result
 
     return finish() if is_async else run_blocking(finish())

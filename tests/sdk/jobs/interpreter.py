@@ -143,7 +143,8 @@ class AsyncHandler(Handler):
 
     async def run_timeout(self, body):
         seconds = TIMEOUT_TICKS * self.world.tick_seconds
-        if len(str(body)) % 2:
+        # In Python 3.11.2, a TaskGroup that has failed breaks the task's later `asyncio.timeout`.
+        if len(str(body)) % 2 or asyncio.current_task().cancelling():
             return await asyncio.wait_for(self.run(body), seconds)
         async with asyncio.timeout(seconds):
             return await self.run(body)

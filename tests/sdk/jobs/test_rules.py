@@ -524,12 +524,6 @@ def test_unit_test_can_give_answers_without_their_steps():
         run_handler(handle, make_delivery(steps={}, answers=answers))
 
 
-def test_unit_test_rejects_a_result_that_a_worker_would_reject():
-    assert run_handler(lambda _: Reject("own"), make_delivery()) == Reject("own")
-    with pytest.raises(Reject, match="result_invalid"):
-        run_handler(lambda _: {"tags": {"a"}}, make_delivery())
-
-
 def test_listener_leaves_a_refusal_to_its_command():
     delivery = make_delivery(steps={}, answers={"review": "decline"})
     assert run_handler(SkipCounter(lambda _: "done"), delivery) == "done"

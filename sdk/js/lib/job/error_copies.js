@@ -65,10 +65,14 @@ export function rebuildError({ message, kinds = [], fields = {}, cause, members,
 /** Return a thrown value, followed by its causes and the members of each error that has several. */
 export function listCauses(error) {
   const found = new Set([error]);
-  for (const item of found) {
-    if (!(item instanceof Error || typeof item?.stack === "string")) continue;
-    if (item.cause !== undefined) found.add(item.cause);
-    if (Array.isArray(item.errors)) for (const member of item.errors) found.add(member);
+  try {
+    for (const item of found) {
+      if (!(item instanceof Error || typeof item?.stack === "string")) continue;
+      if (item.cause !== undefined) found.add(item.cause);
+      if (Array.isArray(item.errors)) for (const member of item.errors) found.add(member);
+    }
+  } catch {
+    return []; // Inspecting the value threw, as it does for a revoked Proxy.
   }
   return [...found];
 }

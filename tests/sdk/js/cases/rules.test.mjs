@@ -212,10 +212,3 @@ test("a unit test can give answers without their steps", async () => {
   const skipping = runHandler(() => "done", makeDelivery({}, { steps: {}, answers }));
   await assert.rejects(skipping, ({ reason }) => /^answer_unread/.test(reason));
 });
-
-test("a unit test rejects a result that a worker would reject", async () => {
-  await assert.rejects(
-    runHandler(() => Number.NaN, makeDelivery()),
-    ({ reason }) => /^result_invalid/.test(reason),
-  );
-});
