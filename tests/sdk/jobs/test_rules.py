@@ -180,6 +180,25 @@ def test_timeout_is_repeated_instead_of_its_step(act):
     assert (play(handle, skip="decline").result, count_calls(scan, act)) == ("stopped", [1, 0])
 
 
+@pytest.mark.parametrize("style", ["timeout", "anyio"])
+def test_timeout_that_leaves_the_handler_retries_only_its_step(style, act):
+    card, seconds = fail_once(), Mock(side_effect=[1000, 0])
+
+    async def handle(delivery):
+        try:
+            await delivery.step("card", card)
+        except OSError:
+            await delivery.step("invoice", act)
+        mail = delivery.step("mail", lambda: work_for(seconds(), "sent"))
+        if style == "anyio":
+            with anyio.fail_after(5):
+                return await mail
+        async with asyncio.timeout(5):
+            return await mail
+
+    assert (play(handle).result, count_calls(card, act)) == ("sent", [1, 1])
+
+
 def test_accepted_retry_calls_a_nested_step():
     charge = fail_once()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from asyncio import CancelledError
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -70,6 +71,8 @@ def list_causes(error: object, links: Sequence[str] = ("__cause__",)) -> list[ob
     found, seen = [error], {id(error)}
     for item in found:
         linked = [getattr(item, link, None) for link in links]
+        if isinstance(item, TimeoutError) and isinstance(item.__context__, CancelledError):
+            linked.append(item.__context__)  # In Python 3.11.2, `asyncio.timeout` sets no cause.
         with suppress(Exception):  # Only an exception group has members.
             linked += item.exceptions  # type: ignore[attr-defined]
         for other in linked:

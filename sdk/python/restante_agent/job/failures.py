@@ -35,6 +35,8 @@ PREFIX = "restante:caught-errors-"
 MAX_ROWS = 5_000
 _MAX_LENGTH, _SHORT_LENGTH, _MAX_LONG_ENTRIES = 10_000, 500, 100
 """Later errors are shortened further, so that a failing batch leaves room for results."""
+_TIMEOUTS = ("TimeoutError", "TooSlowError")
+"""Those of AnyIO and Trio do not link to the cancellation from which they come."""
 _STRAYED = (
     "A step is not retried, because the handler treats the copy of its error unlike the original."
     " Catch the original inside the step. step=%s"
@@ -77,6 +79,7 @@ class Failures:
         self._raised: dict[str, list[_Failure]] = {}
         self._unfollowed: dict[int, Entry] = {}
         self._latest: tuple[Entry, list[Call]] | None = None  # The last call's, if it is new.
+        self._cancellation: BaseException | None = None  # No call has followed it.
         self._called: set[str] = set()
         self._entry_count = sum(map(len, self._entries.values()))
         orders = (entry.get("order", 0) for entries in self._saved.values() for entry in entries)
@@ -91,6 +94,7 @@ class Failures:
     def note_call(self, name: str, enclosing: list[Call]) -> None:
         """Note a call of a step or a question, with which the handler goes on after its failures."""
         self._called.add(name)
+        self._cancellation = None
         if self._latest is not None:
             (entry, around), self._latest = self._latest, None
             # A replay can skip the inside of any other step.
@@ -116,6 +120,7 @@ class Failures:
             self._unfollowed[id(entry)], self._latest = entry, (entry, call.enclosing)
             self.has_new = True
         raised.append(failure := _Failure(call.name, error, entry, len(self._read)))
+        self._cancellation = error if is_cancellation(error) else None
         if self._has_strayed(failure):
             self._copies.append(failure)
 
@@ -149,6 +154,8 @@ class Failures:
         if any(type(cause) is LackingAttributeError for cause in causes):
             return  # The handler has not asked for this retry.
         ids = set(map(id, causes))
+        if any(type(cause).__name__ in _TIMEOUTS for cause in causes):
+            ids.add(id(self._cancellation))
         retried = [failure for failure in raised if id(failure.error) in ids]
         if strayed := [failure.name for failure in raised if self._has_strayed(failure)]:
             log.warning(_STRAYED, strayed[0])
