@@ -88,7 +88,7 @@ def explain_missing_payload(session: Session, admin: AdminCaller, event: EventDe
 @click.argument("event_id", type=str.strip)
 @unredacted_option
 def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
-    """Show an event's payload, steps, failed calls, answers, attempts and run report.
+    """Show an event's payload, steps, answers, attempts and run report.
 
     The results of steps and the answers are shortened to one line each. --json prints them whole,
     and `make_delivery` in the SDKs accepts that JSON. The audit log records the read.
