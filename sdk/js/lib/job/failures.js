@@ -71,6 +71,11 @@ export class Failures {
       if (first?.on_redrive) this.#set(name, first.on_redrive);
   }
 
+  /** Whether a step has thrown an error or its copy to the handler. */
+  get hasThrown() {
+    return this.#thrown.size > 0;
+  }
+
   /**
    * Note a call of a step or a question, with which the handler goes on after its failures.
    * @param {Call} call

@@ -117,7 +117,9 @@ export class HandlerRun {
   /** Interrupt a run that is about to complete on another path than the runs before it. */
   async #checkPath() {
     if (this.questions.pending) return;
-    this.#hasLeftQuestion = [...this.calls.busy].some(({ kind }) => kind === "question");
+    // After an error, Promise.all() leaves branches behind although the handler has awaited it.
+    const isAsking = [...this.calls.busy].some(({ kind }) => kind === "question");
+    this.#hasLeftQuestion = isAsking && !this.failures.hasThrown;
     if (this.delivery.event.answers && !this.store.ignoresAnswers) {
       const refusal = await this.unread.waitToComplete();
       if (refusal && !this.#findIgnored()) this.interrupt(null, refusal);
