@@ -128,7 +128,7 @@ export class Failures {
   /** Return a step with an incomplete copy, and the step that has not followed it again. Otherwise, return null. */
   findStrayed() {
     this.#copies = this.#copies.filter((failure) => this.#hasStrayed(failure) && this.#thrown.has(failure.name));
-    const found = this.#copies.find(({ entry }) => !this.#answers.includes(entry.next));
+    const [found] = this.#copies;
     return found ? [found.name, found.entry.next] : null;
   }
 
@@ -213,7 +213,9 @@ export class Failures {
    * @param {Failure} failure
    */
   #hasStrayed({ entry, error }) {
-    return entry.next !== undefined && !this.#called.has(entry.next) && isPartial(error);
+    const isSkipped = entry.next !== undefined && !this.#called.has(entry.next);
+    // If a question has followed, the rules for unread answers apply instead.
+    return isSkipped && !this.#answers.includes(entry.next) && isPartial(error);
   }
 
   /** @param {Failure} failure */

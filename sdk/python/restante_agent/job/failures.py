@@ -127,8 +127,7 @@ class Failures:
     def find_strayed(self) -> tuple[str, str] | None:
         """Return a step with an incomplete copy, and the step that has not followed it again."""
         self._copies = [f for f in self._copies if self._has_strayed(f) and f.name in self._raised]
-        pairs = ((failure.name, failure.entry["next"]) for failure in self._copies)
-        return next((pair for pair in pairs if pair[1] not in self._answers), None)
+        return next(((failure.name, failure.entry["next"]) for failure in self._copies), None)
 
     def keep(self, names: Iterable[str]) -> None:
         """Let no other error repeat the failed calls of these steps, because a result rests on them."""
@@ -217,11 +216,12 @@ class Failures:
     def _has_strayed(self, failure: _Failure) -> bool:
         """Return whether the handler has not gone on after a copy as it did after the original.
 
-        It may test something that the copy lacks. That is no request for a retry.
+        It may test something that the copy lacks. That is no request for a retry. If a question has
+        followed, the rules for unread answers apply instead.
         """
         following = failure.entry.get("next")
         is_skipped = following is not None and following not in self._called
-        return is_skipped and is_partial(failure.error)
+        return is_skipped and following not in self._answers and is_partial(failure.error)
 
     def _list_later_questions(self, failure: _Failure) -> list[str]:
         later = self._answers[failure.entry.get("answers", 0) :]
