@@ -14,7 +14,7 @@ from tests.support.programs import npm
 
 
 def install() -> Path:
-    """Install the AI SDK, its OpenAI provider and Zod, and return `node_modules`."""
+    """Install the AI SDK, its providers for OpenAI and Anthropic, and Zod, and return `node_modules`."""
     here = Path(__file__).parent
     digest = hashlib.sha256((here / "package-lock.json").read_bytes()).hexdigest()[:12]
     return npm.installed(here, f"ai-sdk-{digest}") / "node_modules"
