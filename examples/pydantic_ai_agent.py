@@ -36,6 +36,7 @@ test_model = TestModel(
 )
 assistant = Agent(
     os.environ.get("MODEL") or test_model,
+    name="assistant",
     instructions="Answer the question in the payload's text field. Decline any other request.",
     output_type=Answer,
     capabilities=[RestanteDurability()],
@@ -47,8 +48,9 @@ async def handle(delivery):
     print(event)
     if not isinstance(event.payload.get("text"), str):
         return Reject("The payload must have a string field named text.")
+    prompt = await delivery.step("prompt", lambda: render_untrusted(event))
     try:
-        run = await assistant.run(render_untrusted(event))
+        run = await assistant.run(prompt)
     except UsageLimitExceeded as error:
         return Reject(str(error))
     return run.output

@@ -12,7 +12,11 @@ from typing import Any, TypeVar, cast
 from uuid import uuid4
 
 from restante_agent import _json, errors
-from restante_agent._internal.handler_context import get_handler_context, use_context
+from restante_agent._internal.handler_context import (
+    get_handler_context,
+    running_handlers,
+    use_context,
+)
 from restante_agent._internal.past_events import read_past_event
 from restante_agent.client import run_blocking
 from restante_agent.job.delivery import Delivery, RunningDelivery
@@ -103,6 +107,7 @@ def run_handler(handler: Callable[[Delivery], Any], delivery: Delivery) -> Any:
     own = _get_own(delivery)
     context = own.context = get_handler_context()._replace(delivery=own)
     called: Future[Any] = Future()
+    running_handlers.add(own)  # `HandlerRun` removes it.
     with use_context(context):  # Only its result shows whether a handler is async.
         try:
             called.set_result(handler(own))

@@ -51,6 +51,8 @@ class HandlerContext(NamedTuple):
 
 
 current_handler: ContextVar[HandlerContext | None] = ContextVar("restante_handler", default=None)
+running_handlers: set[object] = set()
+"""The deliveries whose handlers run in this process, for a thread that lacks `current_handler`."""
 
 
 def get_handler_context() -> HandlerContext:

@@ -51,12 +51,21 @@ def read_past_event(given: object, from_step: str | None) -> PastEvent | None:
     if given.get("incomplete"):  # Steps that are missing would silently run their functions.
         raise ValueError(f"The event {given['event_id']} cannot be run. {given['incomplete']}")
     dropped = set() if from_step is None else _find_later_work(given["step_log"], from_step)
+    steps = {name: value for name, value in given["steps"].items() if ("step", name) not in dropped}
     return PastEvent(
         given["payload"],
         {name: given[name] for name in _EVENT_FIELDS if given.get(name) is not None},
-        {name: value for name, value in given["steps"].items() if ("step", name) not in dropped},
+        steps if from_step is None else {name: _drop_input(item) for name, item in steps.items()},
         {n: value for n, value in given["answers"].items() if ("question", n) not in dropped},
     )
+
+
+def _drop_input(saved: Any) -> Any:
+    """Let a test give a model's saved response another prompt. See `contrib.run_inputs`."""
+    match saved:
+        case {"result": result, "input": {"event": _, "prompt": _, "context": _}}:
+            return {"result": result}
+    return saved
 
 
 def _parse(text: str | bytes) -> object:

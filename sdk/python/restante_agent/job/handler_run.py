@@ -16,7 +16,11 @@ import anyio
 from restante_agent import errors
 from restante_agent._internal.checks import USE_ASYNC_AGENT, HandlerDidNotRun, check_handler_ran
 from restante_agent._internal.clock import count_steps
-from restante_agent._internal.handler_context import HandlerContext, current_handler
+from restante_agent._internal.handler_context import (
+    HandlerContext,
+    current_handler,
+    running_handlers,
+)
 from restante_agent._internal.logs import log
 from restante_agent.job import outcomes
 from restante_agent.job.delivery import RunningDelivery
@@ -86,6 +90,7 @@ class HandlerRun:
 
     async def _call(self, handler: Handler, scope: Scope, *, awaits: bool) -> Action | None:
         delivery, token = self._delivery, current_handler.set(self._context)
+        running_handlers.add(delivery)
         try:
             with trace_handler(delivery.event) as delivery.traceparent:
                 try:
@@ -109,6 +114,7 @@ class HandlerRun:
             self.error = error
             return outcomes.handle_error(delivery, error, self._outage_errors)
         finally:
+            running_handlers.discard(delivery)
             current_handler.reset(token)
 
     async def _check_path(self) -> None:

@@ -44,12 +44,11 @@ class Job:
             await calls.wait_for_steps(is_async=is_async)
             if isinstance(calls.cause, Waiting):
                 self.questions.add_suspects(calls.cause)
-            is_needed = (
-                not (isinstance(ending, Ack) and calls.cause is None)
-                and state.has_unsaved_failures()
-            )
-            if is_needed and state.delivery.stop_reason in _STOPS_WITH_A_LEASE:
-                await self._save_failures(is_async=is_async)
+            if state.delivery.stop_reason in _STOPS_WITH_A_LEASE:
+                is_complete = isinstance(ending, Ack) and calls.cause is None
+                self._save_held(is_complete=is_complete)
+                if not is_complete and state.has_unsaved_failures():
+                    await self._save_failures(is_async=is_async)
         finally:
             await state.background.wait(is_async=is_async)
 
@@ -63,6 +62,14 @@ class Job:
             state.failures.ask_for_retry(causes, None, may_be_own=may_be_own)
             if is_rejection and not state.store.is_test:
                 state.failures.defer_until_redrive()
+
+    def _save_held(self, *, is_complete: bool) -> None:
+        """Save the held results, except those that would make the next run fail too."""
+        with self.calls.lock:
+            remaining = [held for in_step in self.state.held.values() for held in in_step]
+        for held in remaining:
+            if is_complete or not held.has_failed:
+                held.start_saving()
 
     async def _save_failures(self, *, is_async: bool) -> None:
         calls, cause = self.calls, self.calls.cause

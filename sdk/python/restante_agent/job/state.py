@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol
 
@@ -13,8 +13,9 @@ from restante_agent import errors
 from restante_agent._internal.event_loops import is_in_task, wait_until_done
 from restante_agent._internal.handler_context import HandlerContext
 from restante_agent.client import run_blocking
-from restante_agent.job.calls import Calls
+from restante_agent.job.calls import Call, Calls
 from restante_agent.job.failures import Failures
+from restante_agent.job.held_results import HeldResults
 from restante_agent.job.step_results import describe_changed_error, describe_refusal
 from restante_agent.job.store import Background, StepStore
 from restante_agent.job.unawaited_calls import UnawaitedCalls
@@ -49,6 +50,7 @@ class RunState:
 
     Attributes:
         new_results: The results that this run has saved, by name.
+        held: The results that are not saved yet, by the step in whose function they were held.
 
     """
 
@@ -61,6 +63,7 @@ class RunState:
         self.unread = UnreadAnswers(delivery, store, self.calls)
         self.failures = Failures(delivery.event, self.unread.read)
         self.new_results: dict[str, Any] = {}
+        self.held: dict[Call | None, list[HeldResults]] = {}
         self.used_names: set[tuple[str, str]] = set()
         self._saving_failures: Future[None] | None = None
 
@@ -109,6 +112,36 @@ class RunState:
         except Exception as error:
             self.calls.record(error)
             raise
+
+    def hold(self, is_needed: Callable[[], bool]) -> HeldResults:
+        """Return a place for results that the next new call in the caller's step saves."""
+        held = HeldResults(self.background, self.save_result, is_needed)
+        with self.calls.lock:
+            self.held.setdefault(self.calls.current_step, []).append(held)
+        return held
+
+    async def release(self, held: HeldResults) -> None:
+        """Save the results of a run that has ended well."""
+        if self.calls.has_ended:  # `Job.finish` saves them.
+            return
+        await held.save(is_async=True)
+        with self.calls.lock, suppress(ValueError):
+            self.held.get(self.calls.current_step, []).remove(held)
+
+    async def save_held(self, own: HeldResults | None = None, *, is_async: bool) -> None:
+        """Save the results that a new call rests on, unless it joins them because they are its `own`."""
+        for step in (*self.calls.list_enclosing(), None) if self.held else ():
+            for held in self.held.get(step, []).copy():
+                if held is own:
+                    await held.wait(is_async=is_async)
+                elif held.is_needed():
+                    await held.save(is_async=is_async)
+
+    async def save_result(self, step: Step) -> None:
+        """Save a step's result. Call this in the background."""
+        await self.save_failures()  # The result may belong to their fallback.
+        await self.save(step)
+        self.new_results[step["name"]] = step["result"]
 
     async def save(self, step: Step) -> None:
         """Save a result or a row of failures. Call this in the background."""

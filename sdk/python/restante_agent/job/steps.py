@@ -21,6 +21,7 @@ from restante_agent._internal.handler_context import current_handler, use_contex
 from restante_agent.job.calls import Call
 from restante_agent.job.error_copies import list_causes, rebuild_error
 from restante_agent.job.failures import PREFIX, Entry, is_cancellation, is_failure
+from restante_agent.job.held_results import HeldResults
 from restante_agent.job.shielding import Finished, Shields
 from restante_agent.job.state import RunState, check_name
 from restante_agent.job.step_results import MAX_STEPS, ResultFormat, describe_step_limit
@@ -73,8 +74,13 @@ class Steps:
         *,
         is_async: bool,
         skips_failures: bool = False,
+        held: HeldResults | None = None,
     ) -> Any:
-        """Return a step's result. With `skips_failures`, a saved result hides the earlier failures."""
+        """Return a step's result.
+
+        With `skips_failures`, a saved result hides the earlier failures. A new result joins `held`
+        instead of being saved.
+        """
         await self._state.begin("step", name, is_async=is_async)
         with self._calls.enter(name) as call:
             try:
@@ -82,15 +88,18 @@ class Steps:
                 if is_failure(entry) and not (skips_failures and name in self.saved):
                     await self._repeat_failure(name, entry, is_async=is_async)
                 if name not in self.saved:
-                    await self._prepare(name, entry, is_async=is_async)
-                if name not in self.saved:  # It can also arrive with a resumed lease.
-                    await self._run_function(call, function, form, is_async=is_async)
-                result = await self._convert(form.load, self.saved[name], is_async=is_async)
+                    await self._prepare(name, entry, held, is_async=is_async)
+                if name in self.saved:  # It can also arrive with a resumed lease.
+                    plain = self.saved[name]
+                else:
+                    plain = await self._run_function(call, function, form, held, is_async=is_async)
+                result = await self._convert(form.load, plain, is_async=is_async)
             except BaseException as error:
                 await self._fail(call, error, is_async=is_async)
                 raise
         with self._calls.lock:
             self._state.failures.keep([name, *_list_inner_steps(call)])
+            self._state.held.pop(call, None)
         self._state.unread.mark_read(self._state.unread.list_inside(name))
         return result
 
@@ -134,7 +143,9 @@ class Steps:
                 seconds = self._state.get_grace_seconds() / 2
                 await self._calls.wait_until(is_over, seconds, is_async=True)
 
-    async def _prepare(self, name: str, entry: Entry, *, is_async: bool) -> None:
+    async def _prepare(
+        self, name: str, entry: Entry, held: HeldResults | None, *, is_async: bool
+    ) -> None:
         """Wait until a new step may start."""
         state, store, delivery = self._state, self._state.store, self._delivery
         await state.unread.wait_to_start(name, entry.get("retry", ()), is_async=is_async)
@@ -145,6 +156,7 @@ class Steps:
             self._counted.add(name)
         if is_too_many:
             await self._calls.interrupt(describe_step_limit(name), is_async=is_async)
+        await state.save_held(held, is_async=is_async)
         if state.has_unsaved_failures(before=name):
             self._calls.raise_if_stopped()
             await state.background.run(state.save_failures, is_async=is_async)
@@ -157,9 +169,15 @@ class Steps:
             await state.background.run(partial(store.prepare, delivery), is_async=is_async)
 
     async def _run_function(
-        self, call: Call, function: Callable[[], Any], form: ResultFormat, *, is_async: bool
-    ) -> None:
-        """Call a step's function, and save its result."""
+        self,
+        call: Call,
+        function: Callable[[], Any],
+        form: ResultFormat,
+        held: HeldResults | None,
+        *,
+        is_async: bool,
+    ) -> Any:
+        """Call a step's function, save or hold its result, and return that as JSON."""
         state = self._state
         result, cancellation = await self._call(call, function, is_async=is_async)
         if call.is_interrupted:  # The function has caught the interruption.
@@ -169,13 +187,21 @@ class Steps:
         await state.unawaited.check_returned(call, is_async=is_async)
         result = form.validate(result)
         await state.unread.wait_to_finish(call.name, is_async=is_async)
-        if call.name not in self.saved:
+        if call.name in self.saved:
+            plain = self.saved[call.name]
+        else:
             plain = await self._convert(form.dump, result, is_async=is_async)
+            step = Step(name=call.name, result=plain)
             with anyio.CancelScope(shield=True) if cancellation else nullcontext():
-                save = partial(self._save, Step(name=call.name, result=plain))
-                await state.background.run(save, is_async=is_async)
+                if held is None:
+                    await state.background.run(partial(state.save_result, step), is_async=is_async)
+                else:
+                    held.add(step)
+                    if cancellation:
+                        await held.save(is_async=is_async)
         if cancellation is not None:
             raise cancellation
+        return plain
 
     async def _call(self, call: Call, function: Callable[[], Any], *, is_async: bool) -> Finished:
         context = current_handler.get() or self._delivery.context  # A plain thread lacks it.
@@ -200,11 +226,6 @@ class Steps:
                 _refuse_async_function(call.name)
         return finished
 
-    async def _save(self, step: Step) -> None:
-        await self._state.save_failures()  # The result may belong to their fallback.
-        await self._state.save(step)
-        self._state.new_results[step["name"]] = step["result"]
-
     async def _fail(self, call: Call, error: BaseException, *, is_async: bool) -> None:
         """Note a call that did not return. The handler can call it again, with the calls inside it."""
         state, reason = self._state, self._delivery.stop_reason
@@ -222,6 +243,8 @@ class Steps:
                 is_passed_on = was_cancelled and any(s.is_cancelled for s in call.enclosing)
                 if not (call.is_interrupted or is_passed_on):
                     self._record_failure(call, error)
+                if not call.is_interrupted:
+                    state.held.pop(call, None)
                 state.used_names -= {("step", call.name), *call.names}
                 if call.name not in self.saved:
                     self._counted.discard(call.name)

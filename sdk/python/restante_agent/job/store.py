@@ -61,6 +61,10 @@ class Background:
 
     async def run(self, work: Callable[[], Awaitable[None]], *, is_async: bool) -> None:
         """Run `work` in the store, and wait for it. A cancellation ends only the wait."""
+        await self.wait_for(self.start(work), is_async=is_async)
+
+    def start(self, work: Callable[[], Awaitable[None]]) -> Future[None]:
+        """Run `work` in the store."""
         future: Future[None] = Future()
 
         async def run_work() -> None:
@@ -78,6 +82,10 @@ class Background:
             self._store.start(run_work)
         except Exception as error:  # noqa: BLE001 - for example, the process has too many threads
             self._end(future, error)
+        return future
+
+    async def wait_for(self, future: Future[None], *, is_async: bool) -> None:
+        """Wait for work that has started."""
         await wait_until_done(future, is_async=is_async)
         if (failure := future.exception()) is not None:
             await self._calls.interrupt(failure, is_async=is_async)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from dataclasses import dataclass, field
 
 import agents
@@ -14,22 +15,28 @@ from pydantic_ai.models.function import FunctionModel
 from restante_agent.contrib.openai_agents import RestanteRunner
 from restante_agent.contrib.pydantic_ai import RestanteDurability
 
+SEND = ("send", {"text": "Hello"})
+
 
 @dataclass
 class Script:
     """A model that makes each list of tool calls in turn, and then repeats the prompt and outputs.
 
     Each request uses 10 and 2 tokens. One whose prompt is in `failing` raises an error.
+    After `bad_from` outputs, the model calls only a tool that does not exist.
     """
 
     turns: list = field(default_factory=list)
     failing: set = field(default_factory=set)
     prompts: list = field(default_factory=list)
+    bad_from: float = math.inf
 
     def reply(self, prompt, outputs):
         if prompt in self.failing:
             raise ConnectionError("The model is down.")
         self.prompts.append(prompt)
+        if len(outputs) >= self.bad_from:
+            return [(f"bad_{len(outputs)}", "missing", {})]
         count = 0
         for turn in self.turns:
             if count == len(outputs):
@@ -53,7 +60,7 @@ def build_pydantic_model(script):
     return FunctionModel(respond)
 
 
-def build_pydantic_ai(script, *tools, name="bot", needs_approval=lambda: False):
+def build_pydantic_ai(script, *tools, name="bot", needs_approval=lambda: False, **options):
     """Return an async function that runs the agent. Its tools' errors go to the model."""
 
     class PassErrors(pydantic_ai.capabilities.AbstractCapability):
@@ -65,11 +72,11 @@ def build_pydantic_ai(script, *tools, name="bot", needs_approval=lambda: False):
         build_pydantic_model(script),
         name=name,
         toolsets=[toolset.approval_required(lambda *_: needs_approval())],
-        capabilities=[PassErrors(), RestanteDurability()],
+        capabilities=[PassErrors(), RestanteDurability(**options)],
     )
 
-    async def run(prompt="Go"):
-        return (await agent.run(prompt)).output
+    async def run(prompt="Go", context=None):
+        return (await agent.run(prompt, deps=context)).output
 
     return run
 
@@ -96,15 +103,21 @@ class OpenAiModel(agents.Model):
         raise NotImplementedError
 
 
-def build_openai_agents(script, *tools, name="bot", needs_approval=lambda: False):
+def build_openai_agents(script, *tools, name="bot", needs_approval=lambda: False, **options):
     """Return an async function that runs the agent. Its tools' errors go to the model."""
-    options = {
+    marks = {
         "needs_approval": lambda *_: needs_approval(),
         "failure_error_function": lambda _, error: f"Error: {error}",
     }
-    wrapped = [agents.function_tool(tool, **options) for tool in tools]
+    wrapped = [agents.function_tool(tool, **marks) for tool in tools]
     agent = agents.Agent(name, model=OpenAiModel(script), tools=wrapped)
-    return lambda prompt="Go": run_openai_agent(agent, prompt)
+
+    async def run(prompt="Go", context=None):
+        config = agents.RunConfig(tracing_disabled=True)
+        running = RestanteRunner.run(agent, prompt, context=context, run_config=config, **options)
+        return (await running).final_output
+
+    return run
 
 
 async def run_openai_agent(agent, prompt="Go", **options):

@@ -11,13 +11,17 @@ from pydantic_ai import (
     AbstractToolset,
     Agent,
     ApprovalRequired,
+    BinaryContent,
     CustomEvent,
     FunctionToolset,
     ModelResponse,
+    ModelRetry,
     RequestUsage,
     RunContext,
     TextPart,
+    Tool,
     ToolReturn,
+    UnexpectedModelBehavior,
     UserError,
 )
 from pydantic_ai.capabilities import AbstractCapability
@@ -25,6 +29,7 @@ from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import DynamicToolset
 
+from restante_agent import Reject
 from restante_agent.contrib.pydantic_ai import RestanteDurability
 from restante_agent.testing import get_questions, get_saved_steps, make_delivery, run_handler
 from tests.sdk.python.contrib.frameworks import Script, build_pydantic_model
@@ -50,8 +55,8 @@ class OwnToolset(AbstractToolset):
         raise NotImplementedError
 
 
-def test_blocking_handler_gets_typed_output_from_an_agent_without_a_name():
-    agent = Agent(TestModel(), output_type=Reply, capabilities=[RestanteDurability()])
+def test_blocking_handler_gets_typed_output():
+    agent = Agent(TestModel(), output_type=Reply, name="agent", capabilities=[RestanteDurability()])
     delivery = make_delivery()
     first = run_handler(lambda _: agent.run_sync("Go").output, delivery)
     steps = get_saved_steps(delivery)
@@ -68,7 +73,7 @@ def test_model_reads_the_aliases_of_a_result_as_it_does_outside_a_handler(wrap):
     def read_mail():
         return wrap(Mail(sender="billing"))
 
-    agent = Agent(TestModel(), tools=[read_mail], capabilities=[RestanteDurability()])
+    agent = Agent(TestModel(), tools=[read_mail], name="agent", capabilities=[RestanteDurability()])
     output = run_handler(lambda _: agent.run_sync("Go").output, make_delivery())
     assert '{"from":"billing"}' in output
     assert output == agent.run_sync("Go").output
@@ -86,7 +91,9 @@ async def test_replay_keeps_an_event_whose_class_is_defined_after_the_adapter_is
     async def work(ctx: RunContext):
         await ctx.emit(Progress(percent=50))
 
-    agent = Agent(TestModel(), tools=[work], capabilities=[Recorder(), RestanteDurability()])
+    agent = Agent(
+        TestModel(), tools=[work], name="agent", capabilities=[Recorder(), RestanteDurability()]
+    )
     job = Job(lambda _: agent.run("Go"))
     for _ in range(2):
         await job.run()
@@ -95,7 +102,9 @@ async def test_replay_keeps_an_event_whose_class_is_defined_after_the_adapter_is
 
 @pytest.mark.anyio
 async def test_streamed_run_is_saved_and_reported():
-    agent = Agent(TestModel(custom_output_text="A b c"), capabilities=[RestanteDurability()])
+    agent = Agent(
+        TestModel(custom_output_text="A b c"), name="agent", capabilities=[RestanteDurability()]
+    )
 
     async def handle(_):
         async with agent.run_stream("Go") as run:
@@ -113,7 +122,7 @@ async def test_cost_is_the_stated_one_or_else_the_list_price(stated, cost):
     usage = RequestUsage(input_tokens=1_000_000, cost=stated)
     response = ModelResponse([TextPart("Hi")], usage=usage, provider_name="openai")
     model = FunctionModel(lambda *_: response, model_name="gpt-4o")
-    job = Job(lambda _: Agent(model, capabilities=[RestanteDurability()]).run("Go"))
+    job = Job(lambda _: Agent(model, name="agent", capabilities=[RestanteDurability()]).run("Go"))
     await job.run()
     assert job.delivery.run.cost_usd == cost
 
@@ -129,7 +138,9 @@ async def test_tool_that_raises_approval_required_asks_the_named_inbox():
         return "paid"
 
     model = build_pydantic_model(Script([[("pay", {"amount": 900})]]))
-    agent = Agent(model, tools=[pay], capabilities=[RestanteDurability(approvals="finance")])
+    agent = Agent(
+        model, tools=[pay], name="agent", capabilities=[RestanteDurability(approvals="finance")]
+    )
     job = Job(lambda _: agent.run("Go"))
     assert await job.run() is None
     assert get_questions(job.delivery)["agent:tool:1.1:pay"]["to"] == "finance"
@@ -141,12 +152,118 @@ async def test_tool_that_raises_approval_required_asks_the_named_inbox():
 @pytest.mark.anyio
 async def test_toolsets_that_would_run_outside_a_step_are_refused():
     def run(toolsets=(), **options):
-        agent = Agent(TestModel(), toolsets=toolsets, capabilities=[RestanteDurability()])
+        agent = Agent(
+            TestModel(), toolsets=toolsets, name="agent", capabilities=[RestanteDurability()]
+        )
         return Job(lambda _: agent.run("Go", **options)).run()
 
-    with pytest.raises(UserError, match="DynamicToolset"):
+    with pytest.raises(Reject, match=r"not_durable.*DynamicToolset"):
         await run([OwnToolset()])
     assert await run([DynamicToolset(lambda _: OwnToolset(), id="my-tools")])
-    agent = Agent(TestModel(), capabilities=[RestanteDurability()])
-    with pytest.raises(UserError, match="Restante"):
+    agent = Agent(TestModel(), name="agent", capabilities=[RestanteDurability()])
+    with pytest.raises(Reject, match="not_durable"):
         await Job(lambda _: agent.run("Go", toolsets=[FunctionToolset([lambda: 1])])).run()
+
+
+def test_agent_without_a_name_is_refused_where_it_is_created():
+    with pytest.raises(UserError, match="name"):
+        Agent(TestModel(), capabilities=[RestanteDurability()])
+
+
+@pytest.mark.anyio
+async def test_model_that_only_the_run_knows_is_refused():
+    agent = Agent(TestModel(), name="agent", capabilities=[RestanteDurability()])
+    with pytest.raises(Reject, match=r"not_durable.*models"):
+        await Job(lambda _: agent.run("Go", model=build_pydantic_model(Script()))).run()
+
+
+@pytest.mark.anyio
+async def test_history_counts_as_input_without_its_instructions_times_and_ids():
+    def make_handler(rule, image):
+        agent = Agent(
+            TestModel(),
+            name="agent",
+            instructions=rule,
+            system_prompt=rule,
+            capabilities=[RestanteDurability()],
+        )
+        outside = Agent(TestModel(), system_prompt=rule, tools=[Tool(lambda: 1, name="count")])
+
+        async def handle(_):
+            earlier = await outside.run(["Look.", BinaryContent(image, media_type="image/png")])
+            first = await agent.run("Go", message_history=earlier.all_messages())
+            return await agent.run("More", message_history=first.all_messages())
+
+        return handle
+
+    job = Job(make_handler("Be brief.", b"\x89a"))
+    await job.run()
+    job.handler = make_handler("Be kind.", b"\x89a")
+    await job.run()
+    assert job.delivery.run is None
+    job.handler = make_handler("Be kind.", b"\x89b")
+    with pytest.raises(Reject, match="another prompt or history"):
+        await job.run()
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("is_durable", [True, False])
+async def test_replay_keeps_the_usage_that_parallel_tools_have_added(is_durable):
+    capabilities = [RestanteDurability()] if is_durable else []
+    researcher = Agent(build_pydantic_model(Script()), name="inner", capabilities=capabilities)
+
+    async def research(ctx: RunContext) -> str:
+        return (await researcher.run("Look", usage=ctx.usage)).output
+
+    model = build_pydantic_model(Script([[("research", {})] * 2]))
+    agent = Agent(model, name="agent", tools=[research], capabilities=[RestanteDurability()])
+    job, expected = Job(lambda _: agent.run("Go")), (await agent.run("Go")).usage
+    assert (await job.run()).usage == (await job.run()).usage == expected
+    assert (expected.requests, expected.input_tokens) == (4, 40)
+
+
+@pytest.mark.anyio
+async def test_output_that_a_validator_has_refused_is_not_saved():
+    answers = iter(["bad", "bad", "good"])
+    model = FunctionModel(lambda *_: ModelResponse([TextPart(next(answers))]))
+    tools = DynamicToolset(lambda _: FunctionToolset(), id="tools")
+    agent = Agent(model, name="agent", toolsets=[tools], capabilities=[RestanteDurability()])
+
+    @agent.output_validator
+    def check(output: str) -> str:
+        if output == "bad":
+            raise ModelRetry("Try again.")
+        return output
+
+    job = Job(lambda _: agent.run("Go"))
+    with pytest.raises(UnexpectedModelBehavior):
+        await job.run()
+    assert not any(":model:" in name for name in job.steps)
+    assert (await job.run()).output == "good"
+
+
+@pytest.mark.anyio
+async def test_job_at_the_provider_is_one_turn_and_is_not_started_again():
+    requests = []
+
+    class BackgroundModel(FunctionModel):
+        def continuation_delay(self, response):
+            return 0.001 if response.state == "suspended" else None
+
+    def respond(messages, _):
+        requests.append("poll" if messages[-1].kind == "response" else "start")
+        if len(requests) == 5:
+            raise ConnectionError
+        fields = {"provider_response_id": "job", "provider_details": {"background": True}}
+        if len(requests) < 13:
+            return ModelResponse([], state="suspended", **fields)
+        return ModelResponse([TextPart("Done")], **fields)
+
+    agent = Agent(BackgroundModel(respond), name="agent", capabilities=[RestanteDurability()])
+    job = Job(lambda _: agent.run("Go"))
+    with pytest.raises(ConnectionError):
+        await job.run()
+    assert ((await job.run()).output, job.delivery.run.turns) == ("Done", 1)
+    assert (await job.run()).output == "Done"
+    assert requests == ["start", *["poll"] * 12]
+    assert [name for name in job.steps if ":model:" in name] == ["agent:model:1", "agent:model:2"]

@@ -6,37 +6,17 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+import anyio.lowlevel
 import pytest
 
 from restante_agent import Outage, Reject, current_delivery
 from restante_agent.contrib.runs import AgentRun
 from restante_agent.testing import get_questions, get_saved_steps, make_delivery, run_handler
 from restante_agent.types import RunReport
-from tests.sdk.python.contrib.frameworks import Script, build_openai_agents, build_pydantic_ai
+from tests.sdk.python.contrib.frameworks import SEND, Script
 from tests.sdk.python.contrib.replays import Job
 
 pytestmark = pytest.mark.anyio
-
-SEND = ("send", {"text": "Hello"})
-
-
-@pytest.fixture(params=[build_pydantic_ai, build_openai_agents])
-def build(request):
-    return request.param
-
-
-@pytest.fixture
-def sent():
-    return []
-
-
-@pytest.fixture
-def send(sent):
-    def send(text: str) -> str:
-        sent.append(text)
-        return f"sent {text}"
-
-    return send
 
 
 async def test_replay_repeats_no_call_and_reports_no_tokens(build, send, sent):
@@ -48,7 +28,6 @@ async def test_replay_repeats_no_call_and_reports_no_tokens(build, send, sent):
     tools = {"bot:tool:1.1:send", "bot:tool:1.2:send", "bot:tool:2.1:send"}
     assert job.steps.keys() == {"bot:model:1", "bot:model:2", "bot:model:3", *tools}
 
-    job.handler = lambda _: run("A prompt with another marker")
     assert await job.run() == "Go | sent Hello | sent Bye | sent Hello"
     assert (len(script.prompts), len(sent), job.delivery.run) == (3, 3, None)
 
@@ -272,11 +251,6 @@ async def test_report_adds_to_the_handlers_own(build):
     assert (delivery.run, list(get_saved_steps(delivery))) == (expected, ["bot:model:1"])
 
 
-@pytest.fixture
-def short_lease(monkeypatch):
-    monkeypatch.setattr("restante_agent.testing._GRACE_SECONDS", 0.2)
-
-
 @pytest.mark.usefixtures("short_lease")
 async def test_renamed_agent_does_not_get_past_an_accepted_approval(build, send, sent):
     def make_handler(name):
@@ -289,6 +263,39 @@ async def test_renamed_agent_does_not_get_past_an_accepted_approval(build, send,
         await job.run()
     job.handler = make_handler("bot")
     assert (await job.run(), sent) == ("Go | sent Hello", ["Hello"])
+
+
+@pytest.mark.usefixtures("short_lease")
+async def test_renamed_agent_repeats_no_tool_that_needed_no_approval(build, send, sent):
+    def make_handler(name):
+        async def handle(delivery):
+            reply = await build(Script([[SEND]]), send, name=name)()
+            return (await delivery.ask("ok", "approvals", {"proposal": reply})).value
+
+        return handle
+
+    job = Job(make_handler("bot"))
+    await job.run()
+    job.handler, job.answers["ok"] = make_handler("helpdesk"), "accept"
+    for _ in range(2):
+        with pytest.raises(Reject, match=r"not_durable.*'helpdesk'.*'send'.*'bot'"):
+            await job.run()
+    job.handler = make_handler("bot")
+    assert (await job.run(), sent) == ("Go | sent Hello", ["Hello"])
+
+
+async def test_agent_can_share_a_tool_with_one_whose_replay_starts_later(build, send, sent):
+    first, second = (build(Script([[SEND]]), send, name=name) for name in "ab")
+    job = Job(lambda _: first())
+    await job.run()
+
+    async def start_later():
+        for _ in range(300):
+            await anyio.lowlevel.checkpoint()
+        return await first()
+
+    job.handler = lambda _: asyncio.gather(second(), start_later())
+    assert (await job.run(), len(sent)) == (["Go | sent Hello"] * 2, 2)
 
 
 async def test_edit_counts_as_read_once_its_tool_is_saved(build, send):

@@ -41,7 +41,7 @@ if sys.argv[1] == "pydantic_ai":
 
     marked = [Tool(tool, requires_approval=True) for tool in (refund, delete_account)]
     tools = [look_up, research, *marked]
-    agent = Agent("openai:scripted", tools=tools, capabilities=[RestanteDurability()])
+    agent = Agent("openai:scripted", name="agent", tools=tools, capabilities=[RestanteDurability()])
 
     async def handle(delivery):
         return (await agent.run(render_untrusted(delivery.event))).output
