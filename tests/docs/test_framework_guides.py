@@ -32,6 +32,7 @@ pytestmark = [
 ]
 
 FRAMEWORK_PAGE = "use-an-agent-framework.md"
+LANGGRAPH_PAGE = "use-langgraph.md"
 CONNECT_PAGE = "connect-claude-code-or-codex.md"
 LISTENER_PAGE = "run-a-listener.md"
 FRAMEWORKS = {
@@ -62,6 +63,12 @@ def read_section(page: str, heading: str) -> list[Block]:
     ]
     assert found, f"{page} has no code under {heading!r}"
     return found
+
+
+def read_start_command(framework: str) -> Block:
+    if framework == "LangGraph":
+        return read_section(LANGGRAPH_PAGE, "Run a graph")[-1]
+    return read_section(FRAMEWORK_PAGE, f"Use {framework}")[-1]
 
 
 def in_background(block: Block) -> Block:
@@ -98,7 +105,7 @@ def call_tools(*calls: ToolCall) -> Script:
 
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_example_answers_without_an_api_key(checkout: Checkout, framework: str) -> None:
-    *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
+    start = read_start_command(framework)
     result: dict[str, object] = {"answer": "This is a test answer."}
     if framework == "Pydantic AI":
         result["needs_review"] = False
@@ -112,7 +119,7 @@ def test_model_variable_selects_a_real_model(checkout: Checkout, framework: str)
     if framework == "Pydantic AI":
         result["needs_review"] = True
         script = call_tools(("final_result", result))
-    *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
+    start = read_start_command(framework)
     with scripted_model(script) as model:
         steps = [EMPTY_INBOX, in_background(start), *ask_and_expect(result)]
         run(checkout, FRAMEWORK_PAGE, steps, select_model(framework, model))
@@ -149,11 +156,13 @@ def test_tools_wait_for_an_agent_and_for_an_approval(capsys: pytest.CaptureFixtu
         exec(compile(block.text, "guide", "exec", dont_inherit=True), program)  # noqa: S102
     steps, answers = {}, {}
     for answer in ({"result": "A fact."}, {"decision": "edit", "value": {"amount": 9}}, None):
-        delivery = make_delivery(steps=steps, answers=answers)
+        delivery = make_delivery({"customer": "C-17"}, steps=steps, answers=answers)
         output, steps = run_handler(program["handle"], delivery), get_saved_steps(delivery)
         answers |= dict.fromkeys(get_questions(delivery).keys() - answers, answer)
     assert json.loads(output) == {"refund": "Done.", "research": "A fact."}
-    assert capsys.readouterr().out == "Refunded 9.\n"
+    assert capsys.readouterr().out == "Refunded 9 to C-17.\n"
+    question = get_questions(delivery)["support:tool:1.1:refund"]
+    assert question["payload"]["text"] == "Run refund for C-17?"
 
 
 # Adds a second node that fails once. The fake model's answers are numbered.
@@ -173,10 +182,10 @@ builder.add_edge("answer", "review")
 def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
     with (checkout.folder / "examples/langgraph_agent.py").open("a") as example:
         example.write(FAIL_ONCE)
-    (program,) = read_section(FRAMEWORK_PAGE, "Resume after a crash with a checkpointer")
+    (program,) = read_section(LANGGRAPH_PAGE, "Resume after a crash with a checkpointer")
     start = Block("", "sh", "python resumable_agent.py")
     steps = [EMPTY_INBOX, program, in_background(start), Block("", "text", "TimeoutError")]
-    run(checkout, FRAMEWORK_PAGE, [*steps, *ask_and_expect({"answer": "First answer."})], {})
+    run(checkout, LANGGRAPH_PAGE, [*steps, *ask_and_expect({"answer": "First answer."})], {})
 
 
 def run_unattended(checkout: Checkout, harness: str, variables: Mapping[str, str]) -> None:

@@ -46,7 +46,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
 
 @pytest.fixture
 def agent(server: SdkServer, tmp_path: Path) -> Iterator[GuideAgent]:
-    for page in ("write-an-agent.md", "use-an-agent-framework.md"):
+    for page in ("write-an-agent.md", "use-langgraph.md"):
         for block in blocks(ROOT / "docs/how-to" / page):
             if block.options.get("file") in (*COMMANDS, "resumable_agent.py"):
                 (tmp_path / block.options["file"]).write_text(block.text)

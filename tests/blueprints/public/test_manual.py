@@ -182,7 +182,7 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("request reply", "how-to/publish-events"),
         ("outbox", "how-to/publish-with-an-outbox"),
         ("django", "how-to/publish-with-an-outbox"),
-        ("langgraph", "how-to/use-an-agent-framework"),
+        ("langgraph", "how-to/use-langgraph"),
         ("monitoring", "how-to/monitor"),
         ("consumer lag", "how-to/monitor"),
         ("queue depth", "how-to/monitor"),

@@ -141,8 +141,9 @@ class RestanteDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     ) -> Any:
         if not self.in_durable_context:
             return await handler(arguments["args"])
-        place = _locate(ctx, call)
-        if not ctx.tool_call_approved and _current_run.get().has_open_approval(place):
+        run, place = _current_run.get(), _locate(ctx, call)
+        asks_itself = (run.peek(place) or {}).get("kind") == "approval_required"
+        if run.was_asked(place) and not (ctx.tool_call_approved or asks_itself):
             raise ApprovalRequired
         token = _tool_place.set(place)
         try:
@@ -287,7 +288,8 @@ def _refusing() -> Iterator[None]:
     try:
         yield
     except UserError as error:
-        if (delivery := find_current_delivery()) is None or "Restante" not in str(error):
+        delivery = find_current_delivery()
+        if delivery is None or not re.search("Restante|durable", str(error)):
             raise
         delivery.job.calls.record(refusal := Reject(f"not_durable: {error}"))
         raise refusal from error

@@ -143,8 +143,8 @@ class AgentRun:
 
     @property
     def has_next_response(self) -> bool:
-        """Whether the next model call is saved."""
-        return self._name(f"model:{self.turn + 1}") in self.delivery.job.steps.saved
+        """Whether the next model call is a replay."""
+        return self.is_saved(f"model:{self.turn + 1}")
 
     def locate_tool(self, position: int | str, tool_name: str) -> str:
         """Return the place of the tool call at a position in the model's latest response."""
@@ -171,7 +171,7 @@ class AgentRun:
         tool_name = place.split(":", 2)[-1]
 
         async def call() -> Any:
-            if not (is_replay := self._name_next(place) in self.delivery.job.steps.saved):
+            if not (is_replay := self.is_saved(place)):
                 await self._check_renaming(tool_name)
             saved = await self._perform(place, partial(self._watch_context, place, function))
             if changed := saved.get("changed"):
@@ -217,18 +217,24 @@ class AgentRun:
                 cost_usd=old.cost_usd if cost_usd is None else (old.cost_usd or 0) + cost_usd,
             )
 
-    def has_open_approval(self, place: str) -> bool:
-        """Return whether a person was asked about a call that has no result yet.
+    def was_asked(self, place: str) -> bool:
+        """Return whether a person has answered about a call. That counts even if no rule asks for it."""
+        return self._name(place) in (self.delivery.event.answers or {})
 
-        That answer counts even if the tool's own rule no longer requires an approval.
-        """
-        name, event = self._name(place), self.delivery.event
-        return name in (event.answers or {}) and name not in (event.steps or {})
+    def is_saved(self, place: str) -> bool:
+        """Return whether the next call at a place is a replay."""
+        return self._name_next(place) in self.delivery.job.steps.saved
 
-    async def ask_for_approval(self, place: str, tool_name: str, arguments: object) -> Verdict:
+    def peek(self, place: str) -> Any:
+        """Return the saved result of the next call at a place, or None."""
+        return self.delivery.job.steps.saved.get(self._name_next(place), {}).get("result")
+
+    async def ask_for_approval(self, place: str, tool_name: str, arguments: Any) -> Verdict:
         """Ask a person whether a tool may run with these arguments."""
         name = self._name(place)
         answer = (self.delivery.event.answers or {}).get(name)
+        if answer is None and self.is_saved(place):  # It ran before its rule asked for approval.
+            return Verdict(arguments)
         if answer and answer.question:  # A deployment may have changed `approvals` since then.
             fields = {"to": answer.to, "text": answer.question.get("text")}
         elif isinstance(self._approvals, str):
@@ -240,7 +246,7 @@ class AgentRun:
 
     async def _perform(self, place: str, function: Function, *, is_held: bool = False) -> Any:
         """Return the next step at a place: its `result`, and perhaps its `input` or what it `changed`."""
-        name, job, event = self._name_next(place), self.delivery.job, self.delivery.event
+        name, job = self._name_next(place), self.delivery.job
 
         async def call() -> Any:
             if not self._finished:  # A renamed agent would repeat what it has done.
@@ -251,8 +257,6 @@ class AgentRun:
 
         if saved := job.steps.saved.get(name):
             await self._check_input(saved.get("input"))
-            if name in (event.answers or ()):  # Its rule may no longer ask for approval.
-                job.state.unread.mark_read([name])
             if "error" in saved:  # Stored events can have an error as a result.
                 raise rebuild_error(saved["error"])
         try:

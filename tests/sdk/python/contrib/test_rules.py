@@ -190,6 +190,12 @@ async def test_refusal_counts_after_the_rule_has_changed(build, send, sent):
     assert not sent
 
 
+async def test_nobody_is_asked_about_a_call_that_ran_before_the_rule_changed(build, send, sent):
+    run = build(Script([[SEND]]), send, needs_approval=lambda: bool(sent))
+    job = Job(lambda _: run())
+    assert await job.run() == await job.run() == "Go | sent Hello"
+
+
 async def test_overlapping_runs_of_one_agent_are_refused(build):
     run = build(Script())
     with pytest.raises(Reject, match="step of its own"):
