@@ -42,7 +42,8 @@ async def handle(delivery):
     print(event)
     if not isinstance(event.payload.get("text"), str):
         return Reject("The payload must have a string field named text.")
-    prompt, config = render_untrusted(event), create_run_config()
+    prompt = await delivery.step("prompt", lambda: render_untrusted(event))
+    config = create_run_config()
     try:
         run = await RestanteRunner.run(assistant, prompt, run_config=config)
     except MaxTurnsExceeded as error:
