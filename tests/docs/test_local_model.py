@@ -46,11 +46,9 @@ SENDER = Producer(
     kind="service", id="svc_5af571cbf074e6d21a03528d2330792e", name="demo-producer", signed=False
 )
 EVENT = Event(event_id="e", project="p", type="question", status="claimed", producer=SENDER)
-# The random marker and sender would change so small a model's answer from run to run.
+# A random sender would change so small a model's answer from run to run.
 FIX_THE_PROMPT = f"""
-from types import SimpleNamespace
 from restante_agent import untrusted
-untrusted.secrets = SimpleNamespace(token_hex=lambda _: "532ca608f24ac70a")
 untrusted.describe_sender = lambda _: "service {SENDER.id} (unsigned request)"
 """
 
@@ -70,11 +68,6 @@ def agent(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path) -> Iterator[
     if hasattr(created, "process"):
         created.process.kill_group()
     server.served.stop()
-
-
-@pytest.fixture
-def fixed_marker(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("secrets.token_hex", lambda size: SENDER.id[-2 * size :])
 
 
 def wrap(text: str) -> str:
@@ -110,6 +103,7 @@ def test_pydantic_ai_job_repeats_no_call_of_the_real_model(
     writer = Assistant(
         OpenAIChatModel("local", provider=provider),
         model_settings={"temperature": 0, "max_tokens": 40},
+        name="agent",
         capabilities=[RestanteDurability()],
     )
     reports = []
@@ -138,7 +132,6 @@ def test_prompt_beyond_the_context_is_not_an_outage(model: LocalModel, agent: Gu
     agent.expect("quarantined", agent.publish(text="word " * 1000))
 
 
-@pytest.mark.usefixtures("fixed_marker")
 def test_model_answers_wrapped_questions(model: LocalModel) -> None:
     def answer(text: str) -> str:
         messages = [{"role": "system", "content": INSTRUCTIONS}, {"role": "user", "content": text}]

@@ -508,7 +508,8 @@ export function pages(
 ): AsyncGenerator<Page, void, void>;
 
 /**
- * Render an event for a model's prompt, as escaped JSON between two lines with a random marker. Nothing in the event
- * can close the markers. Your prompt should also tell the model not to follow instructions in the data.
+ * Render an event for a model's prompt, as escaped JSON between two marker lines. Nothing in the event can close the
+ * markers. The same content and sender always give the same text, also in later releases.
+ * Your prompt should also tell the model not to follow instructions in the data.
  */
 export function renderUntrusted(event: wire.Event): string;

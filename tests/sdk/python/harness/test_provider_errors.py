@@ -54,10 +54,14 @@ def handle(station: Workstation, harness: str) -> Handle:
         writable=WritableFolders([]),
     )
 
-    def run(reply: Reply, text: str = "Hello.", *arguments: str, **variables: str) -> object:
+    def run(
+        reply: Reply, text: str = "Hello.", *arguments: str, event_id: str = "", **variables: str
+    ) -> object:
         station.model.respond = lambda *_: reply
         program = build(arguments=arguments, environ=environ | variables)
-        delivery = WorkerDelivery(replace(event, event_id=text[:20], payload={"text": text}))
+        delivery = WorkerDelivery(
+            replace(event, event_id=event_id or text[:20], payload={"text": text})
+        )
         with patch.dict("os.environ", HOME=environ["HOME"], PATH=environ["PATH"]):
             return HarnessHandler(program, PROMPT, 120, None)(delivery)
 
@@ -80,11 +84,11 @@ def test_outages_keep_the_conversation_and_do_not_fill_it(
 
 @pytest.mark.slow
 def test_retry_repeats_an_event_that_was_not_saved(station: Workstation, handle: Handle) -> None:
-    handle("Done.", "FIRST")
+    handle("Done.", "REPEATED", event_id="first")
     with pytest.raises(Outage):
-        handle("Done.", "SECOND", "--no-such-flag")
-    handle("Done.", "SECOND")
-    assert [station.latest_request.count(text) for text in ("FIRST", "SECOND")] == [1, 1]
+        handle("Done.", "REPEATED", "--no-such-flag", event_id="second")
+    handle("Done.", "REPEATED", event_id="second")
+    assert station.latest_request.count("REPEATED") == 2
 
 
 def test_usage_limit_lasts_until_its_reset(station: Workstation, handle: Handle) -> None:

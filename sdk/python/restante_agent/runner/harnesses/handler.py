@@ -19,7 +19,7 @@ from restante_agent.runner.listener.questions import ApprovalInbox
 from restante_agent.runner.listener.record_store import hash_json
 from restante_agent.types import ClaimedEvent, FailureOutcome, RunReport
 from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
-from restante_agent.untrusted import render_untrusted
+from restante_agent.untrusted import describe_sender, encode_event, fence
 from restante_agent.worker.delivery import WorkerDelivery
 
 EXIT_SECONDS = 10.0
@@ -89,8 +89,10 @@ class HarnessHandler:
         preface = self.harness.load_instructions().text
         ending = preface and f"End of the folder's instructions, version {hash_json(preface)[:16]}."
         preface = preface and f"{preface}{ending}\n\n"
-        message = f"{self.prompt}\n\n{self.event_text or render_untrusted(event)}"
-        # The last line has a random marker, which identifies this copy in a transcript.
+        # A random marker in the last line identifies this copy in a transcript. That of
+        # `render_untrusted` would also match an earlier event with the same content.
+        fenced = self.event_text or fence(encode_event(event), source=describe_sender(event))
+        message = f"{self.prompt}\n\n{fenced}"
         content = hash_json([self.prompt, event.event_id, event.payload, ending])
         marker = message.splitlines()[-1]
         sent = {"content": content, "marker": marker, "instructions": ending, "messages": None}
