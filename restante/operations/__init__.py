@@ -1,4 +1,4 @@
-"""Tasks for the people who run an installation: restore, copy, re-encrypt, self-test and status.
+"""Tasks for administrators: restore, copy, re-encrypt, resend an event, self-test and status.
 
 The modules are mostly independent. Read `epoch` before `restore` and `copy`.
 """

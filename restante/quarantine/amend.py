@@ -7,7 +7,9 @@ the copy takes over its position. Otherwise the copy joins the end of the key.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -28,11 +30,16 @@ from restante.inbox.events.retries import load_policy
 from restante.inbox.publishing.provenance import check_payload_type
 from restante.inbox.state import ordering, transitions
 from restante.inbox.state.append import LockedInboxRow, append, lock_inboxes
+from restante.inbox.state.locks import LockedEvents
 from restante.lifecycle import Trigger, has_passed
 from restante.models.accounts import Client
 from restante.permissions.roles import PermissionDenied
 from restante.quarantine import redrive
 from restante.storage.clock import format_timestamp
+
+RESENT_AS = "sent again as"
+"""The start of the timeline's note about a quarantined event that was sent again."""
+_REPLACED = re.compile(rf"(?:corrected by|{RESENT_AS}) (evt_[0-9a-f]{{32}})(?:: |$)")
 
 
 class AssignmentNotAmendable(RestanteError):
@@ -76,15 +83,9 @@ def amend(
     redrive.check_recipient_exists(session, found.recipient_id)
     if not force:
         redrive.check_safe_to_rerun(session, found, locked.keys)
-    copy_id, position = new_id(), None
-    key = locked.keys.get(ordering.key_id(row))
-    if key is not None and key.head_sequence == row.sequence_number:
-        # The discard then promotes no other event, and the copy becomes the head.
-        key.remove_head(row)
-        ordering.save_keys(session, [key])
-        position = row.ordering_sequence
+    copy_id = new_id()
     note = f"corrected by {encode_id(Prefix.EVENT, copy_id)}: {reason}"
-    transitions.apply_trigger(session, locked, Trigger.DISCARD, note=note, actor=by.label)
+    position = discard_replaced(session, locked, note=note, by=by, hands_over=True)
     publish_correction(
         session,
         tenant_id,
@@ -97,6 +98,32 @@ def amend(
         position=position,
     )
     return copy_id
+
+
+def discard_replaced(
+    session: Session, locked: LockedEvents, *, note: str, by: Actor, hands_over: bool
+) -> int | None:
+    """Discard a locked event that a copy is about to replace.
+
+    Returns:
+        With `hands_over`, the event's position if it is the head of its ordering key. The caller
+        must then append the copy at that position.
+    """
+    [row], position = locked.rows.values(), None
+    key = locked.keys.get(ordering.key_id(row))
+    if hands_over and key is not None and key.head_sequence == row.sequence_number:
+        # The discard then promotes no other event, and the copy becomes the head.
+        key.remove_head(row)
+        ordering.save_keys(session, [key])
+        position = row.ordering_sequence
+    transitions.apply_trigger(session, locked, Trigger.DISCARD, note=note, actor=by.label)
+    return position
+
+
+def find_replacement(timeline: Iterable[Mapping[str, Any]]) -> str | None:
+    """Return the public id of the copy for which an event was discarded, or None."""
+    notes = (entry["reason"] or "" for entry in timeline if entry["kind"] == "discarded")
+    return next((match[1] for note in notes if (match := _REPLACED.match(note))), None)
 
 
 def publish_correction(
@@ -113,9 +140,6 @@ def publish_correction(
 ) -> None:
     """Add a copy of an event to its inbox, with `corrects` naming the original.
 
-    The copy has 0 hops, requests no delivery reports, and keeps `expires_at` only if that is still
-    ahead.
-
     Args:
         session: The open transaction, which holds the lock of the inbox row.
         tenant_id: The tenant of the inbox.
@@ -127,17 +151,38 @@ def publish_correction(
         now: The database's time.
         position: The copy's `ordering_sequence`. By default, it joins the end of its key.
     """
-    original = found.row
-    envelope = orjson.loads(original.envelope)
-    ordering_key = envelope["ordering_key"]
-    envelope |= {
-        "hops": 0,
+    changes = {
         "producer": _build_producer(session, by),
-        "created_at": format_timestamp(now),
         "corrects": encode_id(Prefix.EVENT, found.event_id),
     }
+    copy = build_copy(session, found, payload, event_id, now, changes)
+    copy = replace(copy, original_id=found.event_id, ordering_sequence=position)
+    if (correlation_id := orjson.loads(copy.envelope)["correlation_id"]) is not None:
+        rows.add_correlation(session, tenant_id, event_id, hash_key(correlation_id))
+    append(session, [copy], {found.recipient_id: inbox}, now)
+
+
+def build_copy(
+    session: Session,
+    found: LocatedEvent[StoredRow],
+    payload: bytes,
+    event_id: bytes,
+    now: datetime,
+    changes: Mapping[str, Any],
+) -> NewEvent:
+    """Return a new event with the properties of another, apart from `changes` to its envelope.
+
+    The copy has 0 hops, requests no delivery reports, and keeps `expires_at` only if that is still
+    ahead.
+    """
+    original = found.row
+    envelope = orjson.loads(original.envelope)
+    envelope |= {**changes, "hops": 0, "created_at": format_timestamp(now)}
+    if envelope.get("title") is None:
+        envelope.pop("title", None)
+    ordering_key = envelope["ordering_key"]
     backoff = EventOptions.load(original.options).backoff
-    new_event = NewEvent(
+    return NewEvent(
         event_id=event_id,
         recipient_id=found.recipient_id,
         project_id=found.project_id,
@@ -149,12 +194,7 @@ def publish_correction(
         envelope=orjson.dumps(envelope),
         options=EventOptions(backoff or load_policy(session, found.project_id).backoff).dump(),
         payload=payload,
-        original_id=found.event_id,
-        ordering_sequence=position,
     )
-    if envelope["correlation_id"] is not None:
-        rows.add_correlation(session, tenant_id, event_id, hash_key(envelope["correlation_id"]))
-    append(session, [new_event], {found.recipient_id: inbox}, now)
 
 
 def _build_producer(session: Session, by: Actor) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The commands that erase an event or an agent, and that cancel events in bulk."""
+"""The commands that erase an event or an agent, and that cancel events."""
 
 from __future__ import annotations
 
@@ -14,13 +14,16 @@ from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest, JobPreview
 from restante.bulk.waiting_events import select_waiting
 from restante.erasure import agents, events
-from restante.errors import NotFound, ValidationFailed
+from restante.errors import EventFinal, NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.reading.event_filter import CANCEL_FILTERS
+from restante.inbox.state.cancel import cancel_as_admin
+from restante.lifecycle import Status
 from restante.models.accounts import ClientStatus
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante_server.cli import base
 from restante_server.cli.accounts import get_agent
+from restante_server.cli.event_details import get_event
 from restante_server.cli.event_filters import filter_options, read_filter
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.output import print_result, serialize_fields
@@ -95,22 +98,35 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
 @base.command(
     "cancel",
     examples=[
+        "restante event cancel --tenant acme evt_…",
         "restante event cancel --tenant acme --sender ci --dry-run",
         'restante event cancel --tenant acme --sender ci\n--reason "A faulty release"',
     ],
 )
 @base.tenant_option
+@click.argument("event_id", type=str.strip, required=False)
 @filter_options(CANCEL_FILTERS)
 @erasure_reason_option
 @click.option("--dry-run", is_flag=True, help="Count the events, but change nothing.")
-def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) -> None:
-    """Cancel the pending and scheduled events that match.
+def cancel_events(
+    tenant: str, event_id: str | None, *, reason: str, dry_run: bool, **filters: Any
+) -> None:
+    """Cancel an event, or the waiting events that match.
 
-    Give at least one filter. Claimed and quarantined events are not affected, and neither are events
-    that are published after the command has started.
+    Give an ID or at least one filter. If the event with that ID is claimed, its worker is asked to
+    stop. Filters select only pending and scheduled events, and none that are published after the
+    command has started.
     """
-    if all(value is None for value in filters.values()):
-        raise click.UsageError("Pass at least one filter, such as --recipient, --sender or --type.")
+    has_filter = any(value is not None for value in filters.values())
+    if event_id is not None:
+        if has_filter or dry_run:
+            raise click.UsageError("An event ID cannot be combined with filters or --dry-run.")
+        _cancel_one(tenant, event_id, reason)
+        return
+    if not has_filter:
+        raise click.UsageError(
+            "Pass an event ID, or at least one filter, such as --recipient, --sender or --type."
+        )
     job: BulkJob | JobPreview
     with open_database() as database, Progress("Selecting events") as progress:
         admin = database.run(lambda session: get_admin_caller(session, tenant))
@@ -134,6 +150,28 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
     if chosen.status is None and not chosen.includes_scheduled:
         text += "\nWith --since, scheduled events are selected only with --status scheduled."
     _print_job(job, text)
+
+
+def _cancel_one(tenant: str, event_id: str, reason: str) -> None:
+    def work(session: Session, admin: AdminCaller) -> str:
+        get_event(session, admin, event_id)  # Its error repeats the ID.
+        try:
+            return cancel_as_admin(session, admin, decode_id(Prefix.EVENT, event_id), reason)
+        except EventFinal as error:
+            if (status := error.members["event_status"]) == Status.CANCELLED:
+                return Status.CANCELLED
+            raise ValidationFailed(
+                f"The event is already {status}, so you cannot cancel it."
+            ) from None
+
+    status = run_as_admin(tenant, work)
+    text = f"Cancelled {event_id}."
+    if status != Status.CANCELLED:
+        text = (
+            f"Asked the worker that holds {event_id} to stop. "
+            "The event is cancelled unless the worker completes it."
+        )
+    print_result({"event_id": event_id, "status": status}, text)
 
 
 def _print_job(job: BulkJob | JobPreview, text: str) -> None:

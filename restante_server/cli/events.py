@@ -13,11 +13,10 @@ from restante.accounts.admin import AdminCaller
 from restante.errors import RecipientRefused, ValidationFailed
 from restante.ids import Prefix, parse_id
 from restante.inbox.events.publication import Published
-from restante.inbox.publishing.members import COPIED_FIELDS
-from restante.inbox.publishing.provenance import is_server_type
-from restante.inbox.publishing.resend import KeptWork, resend_from_step
+from restante.inbox.publishing.kept_work import KeptWork, Start
 from restante.inbox.reading.event_filter import LIST_FILTERS, EventFilter
 from restante.lifecycle import Status
+from restante.operations import resend
 from restante.reporting.events.event_detail import read_payload
 from restante.reporting.search.event_rows import list_event_rows
 from restante.storage.pagination import Page
@@ -95,7 +94,8 @@ def _iter_pages(
 
 
 @event.command(
-    examples=["restante event resend evt_…", "restante event resend evt_… --from-step draft"]
+    "resend",
+    examples=["restante event resend evt_…", "restante event resend evt_… --from-step draft"],
 )
 @base.tenant_option
 @click.argument("event_id", type=str.strip)
@@ -105,34 +105,35 @@ def _iter_pages(
     help="Keep the steps and answers that were saved before this step or failed call. Nothing is "
     "kept from the first question to a person onward.",
 )
-def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
-    """Send a copy of a completed event to the same agent.
+@click.option(
+    "--keep-steps", is_flag=True, help="Like --from-step, but start after the last saved step."
+)
+def resend_event(tenant: str, event_id: str, *, from_step: str | None, keep_steps: bool) -> None:
+    """Send a copy of a completed, quarantined or cancelled event.
 
-    The copy has a new event ID, so each step that is not kept runs again, with its side effects.
+    The copy goes to the same agent, and a quarantined original is discarded. The copy has a new
+    event ID, so each step that is not kept runs again, with its side effects.
     """
+    if keep_steps and from_step is not None:
+        raise click.UsageError("Pass either --from-step or --keep-steps, not both.")
+    start = Start.AFTER_LAST_STEP if keep_steps else from_step
 
-    def work(session: Session, admin: AdminCaller) -> tuple[Published, KeptWork]:
+    def work(session: Session, admin: AdminCaller) -> tuple[Published, KeptWork, Status]:
         original = event_details.get_event(session, admin, event_id)
-        if original.status is not Status.COMPLETED:
-            problem = (
-                f"The event is {original.status}, and only a completed event can be sent again."
-            )
-            if original.status is Status.QUARANTINED:
-                problem += " To retry it with its steps, run `restante quarantine redrive`."
-            raise ValidationFailed(problem)
-        if is_server_type(original.type):
-            raise ValidationFailed(f"Only the server can send events of the type {original.type}.")
         if (payload := read_payload(session, admin, parse_id(Prefix.EVENT, event_id))) is None:
             raise ValidationFailed(event_details.explain_missing_payload(session, admin, original))
-        fields: dict[str, Any] = {name: original.envelope.get(name) for name in COPIED_FIELDS}
+        fields: dict[str, Any] = {
+            name: original.envelope.get(name) for name in resend.EDITABLE_FIELDS
+        }
         recipient_id = parse_id(Prefix.AGENT, original.recipient_id)
         try:
-            return resend_from_step(
+            copy, kept = resend.resend(
                 session,
                 admin,
                 recipient_id,
                 copy_of=event_id,
-                from_step=from_step,
+                from_step=start,
+                shown_status=original.status,
                 payload=payload,
                 **fields,
             )
@@ -142,8 +143,9 @@ def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
                 f"project {fields['project']}. Restore its access, or use Send again in the console "
                 "to choose another agent."
             ) from None
+        return copy, kept, original.status
 
-    copy, kept = run_as_admin(tenant, work)
+    copy, kept, status = run_as_admin(tenant, work)
     data = {
         "event_id": copy.public_id,
         "copy_of": event_id,
@@ -151,7 +153,9 @@ def resend(tenant: str, event_id: str, *, from_step: str | None) -> None:
         "kept_answers": kept.answer_names,
         "warning": kept.warning,
     }
-    summary = "All steps run again." if from_step is None else kept.summary
+    summary = "All steps run again." if start is None else kept.summary
+    if status is Status.QUARANTINED:
+        summary += " The original was discarded."
     output.print_result(data, f"Sent the copy {copy.public_id}. {summary}")
     if kept.warning:
         output.print_notice(f"Warning: {kept.warning}")

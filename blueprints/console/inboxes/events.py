@@ -16,19 +16,21 @@ from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import attachment
 from blueprints.console.common.sealed import seal, unseal
 from blueprints.console.inboxes.event_list import render_event_list
-from blueprints.console.inboxes.timeline import build_timeline, find_replacement
+from blueprints.console.inboxes.timeline import build_timeline
 from blueprints.console.quarantine.amend import is_editable
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused
 from restante.ids import Prefix, decode_id
 from restante.inbox.events.failed_calls import FailedCall
-from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, is_server_type
+from restante.inbox.publishing.provenance import WORK_ASSIGNMENT
 from restante.inbox.reading.event_chain import load_chain
 from restante.inbox.state.cancel import cancel_as_admin
 from restante.lifecycle import FINAL_STATUSES, Status
 from restante.models.audit import AuditEntry
+from restante.operations.resend import can_resend
 from restante.permissions.roles import Permission
+from restante.quarantine.amend import find_replacement
 from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
@@ -36,6 +38,7 @@ from restante.questions.answering import find_answer
 from restante.questions.listing import audit_reads
 from restante.reporting.events import event_detail
 from restante.reporting.events.conversations import load_thread
+from restante.reporting.events.event_copies import load_copy_links
 from restante.reporting.events.event_labels import load_labels
 from restante.reporting.events.event_questions import list_questions
 from restante.reporting.inboxes.inbox_changes import list_inbox_changes
@@ -222,7 +225,8 @@ def _render_event(
         timeline=timeline,
         wait=wait and load_details(session, admin.tenant_id, wait),
         inbox=wait and read_inbox(session, admin, event.recipient_id),
-        corrected_by=find_replacement(event),
+        replaced_by=find_replacement(event.timeline),
+        links=load_copy_links(session, event),
         chain=chain,
         more_of_chain=len(chain) == MAX_CHAIN_EVENTS,
         thread=thread,
@@ -239,10 +243,7 @@ def _render_event(
             session, current_user.member.id, decode_id(Prefix.AGENT, event.recipient_id)
         ),
         answer=find_answer(session, raw_id) if raw_id and event.result_bytes else None,
-        may_send_again=current_user.can(Permission.EVENTS_SEND)
-        and event.status is Status.COMPLETED
-        and event.payload_bytes is not None
-        and not is_server_type(event.type),
+        may_send_again=current_user.can(Permission.EVENTS_SEND) and can_resend(event),
         may_erase=current_user.can(Permission.DATA_ERASE) and not event.erased,
         may_cancel=current_user.can(Permission.EVENTS_CANCEL)
         and not quarantined

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -16,11 +15,11 @@ from restante.inbox.publishing.members import COMMAND_ID
 from restante.lifecycle import Status
 from restante.models.audit import AuditEntry
 from restante.models.types import not_null
+from restante.quarantine.amend import find_replacement
 from restante.reporting.events.event_detail import EventDetail
 from restante.reporting.events.event_questions import AskedQuestion
 from restante.times import parse_time
 
-_CORRECTED = re.compile(r"corrected by (evt_[0-9a-f]{32}): ")
 _ATTEMPT_FAILED = "Attempt failed: "
 _ICON_AND_TITLE = {
     "claimed": ("lease", "Claimed with a trace context"),
@@ -195,15 +194,6 @@ def _collapse(group: list[TimelineEntry]) -> TimelineEntry:
     return replace(first, title=title, actor=actor, repeats=tuple(group))
 
 
-def find_replacement(event: EventDetail) -> str | None:
-    """Return the id of the event that replaced an amended event, or None."""
-    for entry in event.timeline:
-        match = _CORRECTED.match(entry["reason"] or "")
-        if entry["kind"] == "discarded" and match:
-            return match[1]
-    return None
-
-
 def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     producer = event.envelope["producer"]
     sender = producer["id"] if producer["kind"] == "member" else producer["name"]
@@ -269,7 +259,6 @@ def _build_history_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             icon = "back"
         elif entry["kind"] == "rejected" and reason and last_message.startswith(reason):
             reason = None  # The page shows the last error above the timeline.
-        corrected = _CORRECTED.match(reason or "")
         yield TimelineEntry(
             icon=icon,
             title=title,
@@ -279,7 +268,7 @@ def _build_history_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             outcome=entry.get("outcome"),
             reference=entry.get("reference"),
             quoted=None if entry["kind"] == "asked" else reason,
-            link={"asked": reason, "discarded": corrected and corrected[1]}.get(entry["kind"]),
+            link=reason if entry["kind"] == "asked" else find_replacement([entry]),
         )
 
 

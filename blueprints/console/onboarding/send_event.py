@@ -1,4 +1,4 @@
-"""The form that sends an agent a test event, or a copy of a completed event."""
+"""The form that sends an agent a test event, or a copy of an earlier event."""
 
 from __future__ import annotations
 
@@ -21,15 +21,18 @@ from blueprints.console.common.filters import escape_invisible
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.lookups import load_live_client, load_slugs
 from blueprints.console.common.saved_forms import resume_with
+from blueprints.console.common.sealed import seal, unseal
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
 from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.publishing.members import COPIED_FIELDS, publish_as_member
-from restante.inbox.publishing.resend import StepChoices, list_step_choices, resend_from_step
+from restante.inbox.publishing.kept_work import Start, StepChoices
+from restante.inbox.publishing.members import publish_as_member
+from restante.lifecycle import Status
 from restante.models.accounts import Client, PrincipalKind
+from restante.operations.resend import EDITABLE_FIELDS, can_resend, list_step_choices, resend
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.events.event_detail import inspect_event, read_payload
@@ -45,6 +48,8 @@ INBOX_FULL = (
     "The inbox or the tenant has reached its limit of pending events. Cancel some events, "
     "or raise the limit."
 )
+AFTER_LAST_STEP = "*"
+"""The value of the choice that keeps all steps. In a name, this character is percent-encoded."""
 _DELAY = re.compile(r"[0-9]{1,12}(\.[0-9]{1,6})?")
 
 
@@ -60,8 +65,8 @@ class DelayField(EditField):
 class StepField(EditField):
     """The name of a step. It is percent-encoded, because a browser would change its line breaks."""
 
-    def parse(self, text: str) -> str:
-        return unquote(text)
+    def parse(self, text: str) -> str | Start:
+        return Start.AFTER_LAST_STEP if text == AFTER_LAST_STEP else unquote(text)
 
 
 class EventForm(EditForm):
@@ -76,6 +81,7 @@ class EventForm(EditForm):
     ordering_key = TextField(optional=True)
     delay_seconds = DelayField(optional=True)
     copy_of = TextField(optional=True)
+    shown_status = TextField(optional=True)
     from_step = StepField(optional=True)
     keeps_payload = CheckboxField()
     """Set for a copy of a payload that is too large for the form, such as a webhook's."""
@@ -97,6 +103,8 @@ class EventForm(EditForm):
 
     def describe_error(self, error: errors.RestanteError) -> FormError:
         match error:
+            case errors.ValidationFailed() if "errors" not in error.members:
+                return FormError(errors={"copy_of": error.detail}, status=409)
             case errors.ValidationFailed():
                 return FormError(errors=dict(map(_describe_problem, error.members["errors"])))
             case errors.RecipientRefused():
@@ -134,18 +142,30 @@ def create(session: Session) -> Response:
 
 
 @blueprint.post("/events/<event_id>/again")
+@permission_required(Permission.EVENTS_SEND, is_repeatable=True)
+def open_copy(session: Session, event_id: str) -> Response:
+    """Redirect to the form. As a POST, no other site can cause the audited read."""
+    inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Or NotFound.
+    view = seal(session, "", purpose=request.path)
+    return redirect(url_for(".copy", event_id=event_id, view=view), 303)
+
+
+@blueprint.get("/events/<event_id>/again")
 @permission_required(Permission.EVENTS_SEND)
 def copy(session: Session, event_id: str) -> Response:
-    """Show the form, filled in from an event. As a POST, no other site can cause the audited read."""
+    """Show the form, filled in from an event. Without a valid `view`, redirect to the event."""
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    if payload is None:  # The event's page says whether it was erased or is no longer kept.
-        return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"), 303)
-    values = {name: event.envelope.get(name) for name in COPIED_FIELDS}
+    is_requested = unseal(session, request.args.get("view", ""), purpose=request.path) is not None
+    payload = None
+    if is_requested and can_resend(event):
+        payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
+    if payload is None:  # The event's page says whether it was replaced or has lost its payload.
+        return redirect(url_for("console.events.show", event_id=event_id), 303)
+    values = {name: event.envelope.get(name) for name in EDITABLE_FIELDS}
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, event.recipient_id)
     is_large = len(payload) > app_state().settings.payload_limit_bytes
     values["payload"] = "" if is_large else payload.decode()
-    form = EventForm(recipient=agent.name, copy_of=event_id, **values)
+    form = EventForm(recipient=agent.name, copy_of=event_id, shown_status=event.status, **values)
     form.keeps_payload.data = is_large
     return _render_form(session, form)
 
@@ -168,17 +188,26 @@ def _publish(
     payload: str,
     *,
     keeps_payload: bool,
-    from_step: str | None,
+    copy_of: str | None,
+    shown_status: str | None,
+    from_step: str | Start | None,
     **fields: Any,
 ) -> bytes:
-    admin, original_id = current_user.admin, decode_id(Prefix.EVENT, fields["copy_of"] or "")
+    admin, original_id = current_user.admin, decode_id(Prefix.EVENT, copy_of or "")
     content = read_payload(session, admin, original_id) if keeps_payload else payload.encode()
     if content is None:
         raise errors.ValidationFailed.at("/copy_of", "has lost its payload, so you cannot send it.")
-    if not fields["copy_of"]:
+    if not copy_of:
         return publish_as_member(session, admin, recipient.id, payload=content, **fields).event_id
-    sent, kept = resend_from_step(
-        session, admin, recipient.id, from_step=from_step, payload=content, **fields
+    sent, kept = resend(
+        session,
+        admin,
+        recipient.id,
+        copy_of=copy_of,
+        shown_status=shown_status,
+        from_step=from_step,
+        payload=content,
+        **fields,
     )
     if from_step is not None:
         flash(f"{kept.summary} {kept.warning or ''}", "info" if kept.warning else "message")
@@ -211,16 +240,16 @@ def _render_form(session: Session, form: EventForm) -> Response:
     if form.copy_of.text:
         with suppress(errors.NotFound):
             choices = list_step_choices(session, admin, form.copy_of.text)
+    steps = [
+        (quote(name), escape_invisible(name) + (" (failed call)" if name in choices.failed else ""))
+        for name in choices.names
+    ]
+    if steps and form.shown_status.text != Status.COMPLETED:
+        steps.append((AFTER_LAST_STEP, "Continue after the last saved step"))
     return render_form(
         "console/onboarding/send_event.html",
         form=form,
-        steps=[
-            (
-                quote(name),
-                escape_invisible(name) + (" (failed call)" if name in choices.failed else ""),
-            )
-            for name in choices.names
-        ],
+        steps=steps,
         steps_warning=choices.warning,
         agents=agents,
         agent=agent,

@@ -14,6 +14,7 @@ from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.json_viewer import MAX_RAW_BYTES, format_json
 from blueprints.console.common.lookups import load_names
+from blueprints.console.common.sealed import seal, unseal
 from blueprints.console.common.shown import list_differences
 from blueprints.console.quarantine.line_diff import diff_lines
 from restante.accounts.admin import AdminCaller
@@ -27,7 +28,7 @@ from restante.models.bulk import BulkAction
 from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_amended_payload, check_may_amend
-from restante.reporting.events.event_detail import inspect_event, read_payload
+from restante.reporting.events.event_detail import EventDetail, inspect_event, read_payload
 from restante.reporting.events.event_labels import load_labels
 from restante_server.extensions import app_state
 
@@ -41,19 +42,40 @@ _NOT_PREVIEWED = "You edited the payload after the preview. Review the new chang
     Permission.EVENTS_REDRIVE, draft_label="Preview changes", max_bytes=BodyLimit.PAYLOAD_FORM
 )
 def single(session: Session, event_id: str) -> ResponseReturnValue:
-    """Open the editor, or preview a submitted `payload`. With `step=go`, apply what was previewed."""
-    admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
-    event = inspect_event(session, admin, raw_id)
+    """Redirect to the editor, or preview a submitted `payload`. With `step=go`, apply the preview.
+
+    As a POST, no other site can cause the audited read.
+    """
+    return _edit(
+        session, inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
+    )
+
+
+@blueprint.get("/events/<event_id>/editor")
+@permission_required(Permission.EVENTS_REDRIVE)
+def show_editor(session: Session, event_id: str) -> ResponseReturnValue:
+    """Show the editor. Without a valid `view`, or after the quarantine, redirect to the event."""
+    event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
+    is_requested = unseal(session, request.args.get("view", ""), purpose=request.path) is not None
+    if not is_requested or event.status is not Status.QUARANTINED:
+        return redirect(url_for("console.events.show", event_id=event_id), 303)
+    return _edit(session, event)
+
+
+def _edit(session: Session, event: EventDetail) -> ResponseReturnValue:
+    admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event.event_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if event.assigned or not quarantined:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
     check_may_amend(session, admin)
-    payload = read_payload(session, admin, raw_id) or b"{}"
-    if not is_editable(len(payload)):
+    if not is_editable(event.payload_bytes or 0):
         return render_template("console/quarantine/no_matches.html", too_large=True), 409
-    original = format_json(payload)
+    if request.method == "POST" and "payload" not in request.form:
+        view = seal(session, "", purpose=url_for(".show_editor", event_id=event.event_id))
+        return redirect(url_for(".show_editor", event_id=event.event_id, view=view), 303)
+    original = format_json(read_payload(session, admin, raw_id) or b"{}")
     order = jobs.BulkRequest(
         action=BulkAction.AMEND,
         chosen=[raw_id],

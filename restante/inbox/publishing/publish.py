@@ -265,7 +265,11 @@ def _write(
 
 
 def write_batches(
-    session: Session, batches: Sequence[prepare.EventBatch], inboxes: Mapping[bytes, LockedInboxRow]
+    session: Session,
+    batches: Sequence[prepare.EventBatch],
+    inboxes: Mapping[bytes, LockedInboxRow],
+    *,
+    checks_capacity: bool = True,
 ) -> None:
     """Write events to their locked inboxes and notify the recipients, with one INSERT per table.
 
@@ -280,7 +284,8 @@ def write_batches(
         raise RetryTransaction  # A recipient has just been removed, so the retry is refused.
     if superseding := [event for event in events if event.supersedes]:
         supersede.cancel_older(session, superseding, now)  # First, because this frees capacity.
-    capacity.Capacity(session, inboxes, now).check([batch.arrival for batch in batches])
+    if checks_capacity:
+        capacity.Capacity(session, inboxes, now).check([batch.arrival for batch in batches])
 
     idempotency.insert_keys(session, [row for batch in batches for row in batch.key_rows])
     _INSERT_CORRELATIONS.defer(session, [row for batch in batches for row in batch.correlations])

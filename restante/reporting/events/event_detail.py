@@ -113,7 +113,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
     summary = summarize_event(found, now)
     is_claimed = summary.status is Status.CLAIMED
     is_waiting = summary.status in (Status.SCHEDULED, Status.PENDING)
-    payload, progress = _load_payload(session, found), row.progress
+    payload, progress = load_payload(session, found), row.progress
     copy_id, envelope = row.republished_as, orjson.loads(row.envelope)
     entries = timeline.load_timeline(session, found.event_id)
     referring = [entry for entry in entries if "reference" in entry]
@@ -221,7 +221,7 @@ def load_contents(
     completed = [event.event_id for event in events if event.state is State.COMPLETED]
     payloads = kept_payloads.load_kept_payloads(session, completed) if completed else {}
     payloads |= {
-        e.event_id: _load_payload(session, e) for e in events if e.event_id not in completed
+        e.event_id: load_payload(session, e) for e in events if e.event_id not in completed
     }
     return {e.event_id: _redact(e.row, payloads.get(e.event_id), rules) for e in events}
 
@@ -244,7 +244,7 @@ def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -
     found = lookup.get_tenant_event(session, admin.tenant_id, event_id, RowWithPayload)
     if load_redacted_paths(session, admin):
         admin.require(Permission.PAYLOADS_UNREDACTED)
-    payload = _load_payload(session, found)
+    payload = load_payload(session, found)
     _audit_read(session, admin, found, payload)
     return payload
 
@@ -276,7 +276,7 @@ def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -
     is_webhook = orjson.loads(found.row.envelope)["producer"]["kind"] == "source"
     if is_webhook and not load_redacted_paths(session, admin):
         with suppress(orjson.JSONDecodeError):
-            match orjson.loads(_load_payload(session, found) or b"null"):
+            match orjson.loads(load_payload(session, found) or b"null"):
                 case {"pull_request": {"html_url": str(url)}} if _WEB_URL.fullmatch(url):
                     return url
     return None
@@ -285,7 +285,7 @@ def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -
 _WEB_URL = re.compile(r"https?://[\w.:-]{1,100}/[\w./%~-]{1,500}", re.ASCII)
 
 
-def _load_payload(session: Session, found: LocatedEvent[RowWithPayload]) -> bytes | None:
+def load_payload(session: Session, found: LocatedEvent[RowWithPayload]) -> bytes | None:
     """Return an event's payload, which for a completed event exists only if its project keeps it."""
     if found.state is State.COMPLETED:
         return kept_payloads.load_kept_payload(session, found.event_id)

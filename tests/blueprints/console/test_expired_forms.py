@@ -241,6 +241,7 @@ def test_large_amended_payload_is_restored_and_previewed_again(
     path = f"/events/{quarantine_events(alice, bob, 'x')[0]}/amend"
     payload = '{\n"text": "' + "é" * 120_000 + '"}'
     browser.post(path, {"csrf": browser.token()})
+    browser.follow()
     world.pass_time(IDLE_SECONDS)
     browser.send(path, payload=payload, audit_reason="euros", step="go")
     sign_in_again(browser, member)

@@ -203,9 +203,10 @@ class AwkwardTenant:
             for url, fields in forms:
                 target = self._submit(role, url, **fields).headers["Location"]
                 yield f"GET {url} {fields} as {role}", partial(self._browsers[role].get, target)
-        yield "send again", partial(self._submit, Role.TENANT_ADMIN, f"/events/{event_id}/again")
+        for form in ("again", "amend"):
+            opened = self._submit(Role.TENANT_ADMIN, f"/events/{event_id}/{form}")
+            yield f"{form} form", partial(self._browsers[Role.TENANT_ADMIN].get, opened.location)
         editor = partial(self._submit, Role.TENANT_ADMIN, f"/events/{event_id}/amend")
-        yield "amend editor", editor
         yield "amend diff", partial(editor, step="check", payload=next(self._payloads))
         for url in (f"/questions/{question}" for question in self._questions):
             yield f"GET {url}", partial(self._browsers[Role.OPERATOR].get, url)

@@ -76,6 +76,9 @@ class Jobs:
     def finish(self, **fields: Any) -> None:
         settle(self.writer, self.claimed, **fields)
 
+    def quarantine(self) -> None:
+        settle(self.writer, self.claimed, "reject", reason="Broken")
+
     def play(self, decision: str = "accept", **fields: Any) -> str:
         """Complete the usual job, and return its event ID."""
         event_id = self.start(**fields)

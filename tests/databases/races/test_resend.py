@@ -1,4 +1,4 @@
-"""A resend and the erasure of a question leave no answer behind, in either order."""
+"""A resend leaves no erased answer behind, and runs no quarantined job twice."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from functools import partial
 import pytest
 
 from restante.erasure.events import erase
+from restante.errors import ValidationFailed
 from restante.ids import Prefix, parse_id
-from restante.inbox.publishing.resend import resend_from_step
+from restante.operations.resend import resend
+from restante.quarantine import amend, redrive
 from restante.storage.transaction import Database
 from restante_server.cli.transactions import get_admin_caller
 from tests.blueprints.support.past_jobs import Jobs
@@ -31,7 +33,7 @@ def test_erased_answer_is_not_left_in_a_concurrent_copy(
     jobs.finish()
     admin = database.run(partial(get_admin_caller, tenant="acme"))
     resending = partial(
-        resend_from_step,
+        resend,
         admin=admin,
         recipient_id=parse_id(Prefix.AGENT, jobs.writer.id),
         copy_of=original,
@@ -47,3 +49,47 @@ def test_erased_answer_is_not_left_in_a_concurrent_copy(
     second.answer()
     assert jobs.claim_saved() == ([], ["facts", "more"] if resend_first else [])
     assert not find_marker(database, "facts?")
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        ("resend", "resend"),
+        *(
+            pair
+            for other in ("redrive", "amend")
+            for pair in (("resend", other), (other, "resend"))
+        ),
+        ("discard", "resend"),
+    ],
+    ids="-".join,
+)
+def test_quarantined_job_runs_at_most_once(
+    world: World, database: Database, order: tuple[str, str]
+) -> None:
+    jobs = Jobs.create(world)
+    original = jobs.start(ordering_key="k")
+    jobs.quarantine()
+    admin = database.run(partial(get_admin_caller, tenant="acme"))
+    event = {"tenant_id": admin.tenant_id, "event_id": parse_id(Prefix.EVENT, original)}
+    actions = {
+        "resend": partial(
+            resend,
+            admin=admin,
+            recipient_id=parse_id(Prefix.AGENT, jobs.writer.id),
+            copy_of=original,
+            from_step=None,
+            project="main",
+            payload=b"{}",
+        ),
+        "redrive": partial(redrive.redrive, **event, actor="test", reason="Fixed"),
+        "discard": partial(redrive.discard, **event, actor="test", reason="Old"),
+        "amend": partial(amend.amend, **event, payload=b"{}", by=admin.audit.actor, reason="Typo"),
+    }
+    first = Player(database, actions[order[0]], holding=True)
+    second = Player(database, actions[order[1]])
+    second.wait_until_blocked()
+    first.commit()
+    with pytest.raises((ValidationFailed, redrive.NotQuarantined)):
+        second.answer()
+    assert len(jobs.writer.claim(limit=5)) == (0 if "discard" in order else 1)

@@ -112,7 +112,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     browser.get(f"/events/{event}")
     check_style_size(browser.page)
     check_markup(browser.page)
-    browser.send(path)
+    browser.submit(path)
     check_style_size(browser.page)
     assert browser.page.form(path)["payload"] == '{\n  "n": 1\n}'
     browser.send(path, step="check", payload='{\r\n  "n":\r\n}')
@@ -202,7 +202,7 @@ def test_event_fields_are_escaped(world: World, attack: str) -> None:
         browser.get(f"/search?q={name}")
         browser.get(pages[0])
         shown.append(browser.page)
-        browser.send(f"{pages[0]}/amend")
+        browser.submit(f"{pages[0]}/amend")
         shown.append(browser.page)
         browser.get("/search", query_string={"q": fields["correlation_id"]})
         assert browser.answer.status_code == 200
@@ -248,7 +248,7 @@ def test_amend_marks_coarse_diff_and_skips_invalid_json(
     browser = signed_in(world)
     path = f"/events/{event}/amend"
     browser.get(f"/events/{event}")
-    browser.send(path)
+    browser.submit(path)
     many = '{"a": [\n' + "1,\n" * 5_000
     browser.send(path, step="check", payload=many + "1]}")
     assert "Too many lines differ" in browser.page.text

@@ -52,12 +52,13 @@ def test_event_is_redriven_but_not_edited(
 def test_event_is_sent_again_unchanged(
     world: World, admin: Browser, alice: Caller, event_id: str, delay: str
 ) -> None:
+    settle_next(alice, "reject", reason="Try again.")
     admin.post(f"/events/{event_id}/again", {"csrf": admin.token()})
+    admin.follow()
     assert "too large to edit" in admin.page.text
     form = admin.page.form("/events/new") | {"project": "main", "delay_seconds": delay}
     assert admin.post("/events/new", form).status_code == 303
     assert ("event.send", "done") in actions(world)
-    settle_next(alice, "ack")
     world.pass_time(61)
     (copy,) = alice.claim()
     assert (copy["payload"], copy["event_id"] != event_id) == (PAYLOAD, True)

@@ -93,7 +93,7 @@ def test_theme_change_on_post_response_redirects_to_get_page(
 ) -> None:
     (event,) = quarantine_events(alice, bob, "x")
     path = f"/events/{event}/amend"
-    browser.post(path, {"csrf": browser.token()}, headers=referer(world, path))
+    browser.post(path, {"csrf": browser.token(), "payload": "{}"}, headers=referer(world, path))
     assert browser.send("/theme", theme="dark").headers["Location"] == f"/events/{event}"
     agent = world.agent("acme", "anna", verbs("main"))
     form = {"csrf": browser.token(), "client": agent.id, "previous_grant": "agent:main:publish"}

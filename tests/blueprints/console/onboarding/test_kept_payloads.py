@@ -92,7 +92,7 @@ def test_largest_payload_is_sent_again_once_unchanged_and_audited(
     )
     event_id = complete(worker, payload)
     admin.get(f"/events/{event_id}")
-    admin.send(f"/events/{event_id}/again")
+    admin.submit(f"/events/{event_id}/again")
     assert actions(world)[-1] == ("payload.read", "done")
     form = admin.page.form("/events/new") | {"project": "shop"}
     for _ in range(2):
@@ -118,6 +118,7 @@ def test_erased_or_expired_payload_cannot_be_sent_again(
 ) -> None:
     erased, expired = (f"/events/{complete(worker, '{}')}" for _ in range(2))
     admin.post(f"{erased}/again", {"csrf": admin.token()})
+    admin.follow()
     form = admin.page.form("/events/new") | {"project": "shop"}
     admin.post(f"{erased}/erase", {"csrf": form["csrf"], "audit_reason": "Requested"})
     assert "The original event was erased" in admin.post("/events/new", form).text
@@ -126,6 +127,7 @@ def test_erased_or_expired_payload_cannot_be_sent_again(
         world.pass_time(seconds)
         later = signed_in(world, role=Role.TENANT_ADMIN, email=f"{seconds}@example.com")
         later.post(f"{path}/again", {"csrf": later.token()})
+        later.follow()
         assert f"The payload {note}" in later.follow().text
         assert "Send again" not in later.page.text
 
@@ -137,6 +139,7 @@ def test_erasing_the_original_erases_a_copy_in_another_inbox(
     world.agent("acme", "other", verbs("shop"))
     path = f"/events/{complete(worker, '{}')}"
     admin.post(f"{path}/again", {"csrf": admin.token()})
+    admin.follow()
     form = admin.page.form("/events/new") | {"project": "shop", "recipient": "other"}
     copy_id = admin.post("/events/new", form | {"delay_seconds": delay}).location.split("/")[-1]
     admin.post(f"{path}/erase", {"csrf": form["csrf"], "audit_reason": "Requested"})

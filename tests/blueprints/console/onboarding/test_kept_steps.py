@@ -18,7 +18,7 @@ def jobs(world: World) -> Jobs:
 def open_form(admin: Browser, event_id: str) -> dict[str, str]:
     """Open the form, and return the values of its steps by their labels."""
     admin.get(f"/events/{event_id}")
-    admin.send(f"/events/{event_id}/again")
+    admin.submit(f"/events/{event_id}/again")
     options = admin.page.one("select", name="from_step").all("option")
     return {option.text: option.attributes["value"] for option in options}
 

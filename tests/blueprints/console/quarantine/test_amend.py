@@ -45,7 +45,7 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
     browser = signed_in(world)
     path = f"/events/{late['event_id']}/amend"
     browser.get(f"/events/{late['event_id']}")
-    browser.send(path)
+    browser.submit(path)
     browser.send(path, step="check", payload='{"n": 2}')
     browser.send(path, step="go", audit_reason="w")
     assert (

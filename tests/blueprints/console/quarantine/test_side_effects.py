@@ -24,7 +24,7 @@ def test_outcome_is_shown_on_the_event_and_before_each_kind_of_redrive(
     browser = signed_in(world)
     for page in (
         browser.get(f"/events/{event_id}"),
-        browser.send(f"/events/{event_id}/amend"),
+        browser.submit(f"/events/{event_id}/amend"),
         browser.get(f"/quarantine/redrive?event={event_id}"),
         browser.get("/quarantine/redrive?all=yes"),
     ):

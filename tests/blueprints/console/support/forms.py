@@ -27,7 +27,13 @@ INPUT = {
     "/sources/new": {"name": "twice", "recipients": "night-batch", "project": "billing"},
 }
 """What the forms need in addition to their defaults, on a seeded server."""
-READING_RULES = ("/events/payloads", "/events/<event_id>/payload", "/conversations", "/theme")
+READING_RULES = (
+    "/events/payloads",
+    "/events/<event_id>/payload",
+    "/events/<event_id>/again",
+    "/conversations",
+    "/theme",
+)
 """These forms only lead to a page, so each submission counts."""
 _ENDING_WORDS = ("cancel", "delete", "revoke", "/end", "disable", "remove", "suspend", "sign-out")
 _TEXT_TYPES = ("text", "search", "email", "url", "password")

@@ -1,4 +1,4 @@
-"""Send a completed event again, with the steps and answers that came before a chosen step.
+"""Choose the steps and answers that an event keeps if it is sent again from a step.
 
 The copy gets the first rows of the original's `event_step`, in the order in which they were saved.
 It therefore starts in a state that the original has been in, as after a crash, whichever steps were
@@ -11,29 +11,29 @@ The run report stays with the original, so no cost is counted twice.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.admin import AdminCaller
-from restante.accounts.projects import load_projects
-from restante.accounts.redaction import TOKEN
-from restante.errors import Overloaded, ValidationFailed
-from restante.ids import Prefix, decode_id
-from restante.inbox.events import kept_payloads, lookup, steps, timeline
+from restante.errors import ValidationFailed
+from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import load_answers
 from restante.inbox.events.failed_calls import MAX_LISTED, RecordReader, parse_record
 from restante.inbox.events.lookup import StoredRow
-from restante.inbox.events.publication import Published
 from restante.inbox.events.steps import StepRow
-from restante.inbox.publishing.members import publish_as_member
-from restante.inbox.state import saved_questions, transitions
+from restante.inbox.state import saved_questions
 from restante.inbox.state.reports import parse_without_result
 from restante.lifecycle import Status
 from restante.models.accounts import Client
-from restante.permissions.roles import Permission
+
+
+class Start(Enum):
+    """A place to start from that no saved step names."""
+
+    AFTER_LAST_STEP = auto()
 
 
 class KeptWork(NamedTuple):
@@ -69,91 +69,28 @@ class StepChoices(NamedTuple):
     warning: str | None = None
 
 
-def list_step_choices(session: Session, admin: AdminCaller, event_id: str) -> StepChoices:
-    """Return the choices for `resend_from_step`, or raise NotFound. The caller audits the read."""
-    original = _get_original(session, admin, event_id)
-    if kept_payloads.load_kept_payload(session, original.event_id) is None:
-        return StepChoices()
-    saved = steps.load_rows(session, [original.event_id])[original.event_id]
+def list_choices(session: Session, saved: Sequence[StepRow]) -> StepChoices:
+    """Return the steps and failed calls among an event's rows."""
     if not (starts := _locate_starts(saved)):
         return StepChoices()
     warning = _cut(session, saved, max(starts.values())).warning
     return _list_choices(saved, starts)._replace(warning=warning)
 
 
-def resend_from_step(
-    session: Session,
-    admin: AdminCaller,
-    recipient_id: bytes,
-    *,
-    copy_of: str,
-    from_step: str | None,
-    project: str,
-    payload: bytes,
-    **fields: Any,
-) -> tuple[Published, KeptWork]:
-    """Publish a copy as `publish_as_member` does, with the work that came before `from_step`.
-
-    Without `from_step`, the copy keeps nothing, and may differ from the original in any way.
-
-    Raises:
-        ValidationFailed: The step is unknown, or the copy cannot keep steps. Nothing was written.
-        RestanteError: Any error of `publish_as_member`. After Overloaded, the caller must roll back.
-    """
-    kept, original = KeptWork(), _get_original(session, admin, copy_of)
-    if from_step is not None:
-        _check_same_work(session, admin, original, recipient_id, project, payload)
-        if fields.get("delay_seconds"):
-            raise _refuse("cannot be combined with a delay. Remove the delay, or run all steps.")
-        saved = steps.load_rows(session, [original.event_id])[original.event_id]
-        kept = _cut(session, saved, _get_step_index(saved, from_step), from_step)
-    copy = publish_as_member(
-        session,
-        admin,
-        recipient_id,
-        project=project,
-        payload=payload,
-        copy_of=copy_of,
-        audit_note=None if from_step is None else kept.summary,
-        **fields,
-    )
-    if kept.rows:
-        if copy.sequence_number is None:  # It was scheduled behind a backlog of its ordering key.
-            raise Overloaded
-        saved_questions.lock_unchanged(session, original.event_id, kept.rows)
-        transitions.record_kept_steps(
-            session, (recipient_id, copy.sequence_number), copy.event_id, kept.rows
+def cut(session: Session, saved: Sequence[StepRow], from_step: str | Start) -> KeptWork:
+    """Return what a copy keeps of an event's rows. Raises ValidationFailed for an unknown step."""
+    if not (starts := _locate_starts(saved)):
+        raise refuse_step(
+            "is not possible, because the event has saved no steps. Send it without one."
         )
-    return copy, kept
-
-
-def _get_original(session: Session, admin: AdminCaller, public_id: str) -> StoredRow:
-    admin.require(Permission.EVENTS_SEND)
-    event_id = decode_id(Prefix.EVENT, public_id)
-    return lookup.get_tenant_event(session, admin.tenant_id, event_id, StoredRow).row
-
-
-def _check_same_work(
-    session: Session,
-    admin: AdminCaller,
-    original: StoredRow,
-    recipient_id: bytes,
-    project: str,
-    payload: bytes,
-) -> None:
-    stored = kept_payloads.load_kept_payload(session, original.event_id)
-    if stored is None:
-        raise _refuse("needs a completed event whose payload and steps are still kept.")
-    chosen = load_projects(session, admin.tenant_id).get(project)
-    is_same = {
-        "recipient": recipient_id == original.recipient_id,
-        "project": chosen is not None and chosen.id == original.project_id,
-        # A browser changes the white space of a form's text.
-        "payload": payload == stored
-        or TOKEN.findall(payload.decode()) == TOKEN.findall(stored.decode()),
-    }
-    if changed := " and ".join(name for name, is_equal in is_same.items() if not is_equal):
-        raise _refuse(f"needs the original {changed}. Undo that change, or run all steps.")
+    if isinstance(from_step, Start):
+        return _cut(session, saved, len(saved))
+    if (end := starts.get(from_step)) is None:
+        names = ", ".join(map(repr, _list_choices(saved, starts).names))
+        raise refuse_step(
+            f"is {from_step[:100]!r}, but the event has no such step. Use one of: {names}."
+        )
+    return _cut(session, saved, end, from_step)
 
 
 def _locate_starts(saved: Sequence[StepRow]) -> dict[str, int]:
@@ -173,17 +110,6 @@ def _list_choices(saved: Sequence[StepRow], starts: Mapping[str, int]) -> StepCh
     listed = set(failed[:MAX_LISTED])
     names = [name for name, index in starts.items() if saved[index].is_step or name in listed]
     return StepChoices(names, listed)
-
-
-def _get_step_index(saved: Sequence[StepRow], from_step: str) -> int:
-    if not (starts := _locate_starts(saved)):
-        raise _refuse("is not possible, because the event has saved no steps. Send it without one.")
-    if (end := starts.get(from_step)) is None:
-        names = ", ".join(map(repr, _list_choices(saved, starts).names))
-        raise _refuse(
-            f"is {from_step[:100]!r}, but the event has no such step. Use one of: {names}."
-        )
-    return end
 
 
 def _cut(session: Session, saved: Sequence[StepRow], end: int, from_step: str = "") -> KeptWork:
@@ -236,5 +162,6 @@ def _keep_asked_of_agents(session: Session, question_ids: Collection[bytes]) -> 
     return {id_ for id_, event in found.items() if event.recipient_id in agent_ids} - answers.keys()
 
 
-def _refuse(detail: str) -> ValidationFailed:
+def refuse_step(detail: str) -> ValidationFailed:
+    """Return the error for a copy that cannot start from a step."""
     return ValidationFailed.at("/from_step", detail)
