@@ -16,11 +16,13 @@ const testModel = new MockLanguageModelV4({
 });
 const model = process.env.MODEL ?? testModel;
 const instructions = "Answer the question in the payload's text field. Decline any other request.";
-const assistant = durable(new ToolLoopAgent({ model, instructions }));
+const assistant = durable(new ToolLoopAgent({ id: "assistant", model, instructions }));
 
-async function handle({ event }) {
-  const { text, finishReason } = await assistant.generate({ prompt: renderUntrusted(event) });
-  if (finishReason === "length") return new Reject("The answer was cut off. Raise maxOutputTokens.");
+async function handle({ event, step }) {
+  // A replay must send the same prompt, even after a deployment has changed this line.
+  const prompt = await step("prompt", () => renderUntrusted(event));
+  const { text, finishReason } = await assistant.generate({ prompt });
+  if (finishReason === "length") return new Reject("The answer was cut off. Raise maxOutputTokens, and send the event again.");
   return { answer: text };
 }
 

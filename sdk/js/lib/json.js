@@ -54,6 +54,9 @@ export const applyToJson = (value) =>
 
 export const copyJson = (value) => parseJson(stringifyJson(value));
 
+/** Return a copy as JSON.parse gives it, with a number in place of each BigInt. */
+export const toPlainJson = (value) => JSON.parse(stringifyJson(value));
+
 /** Return whether two values from parseJson() are equal. The order of keys does not matter. */
 export function isSameJson(left, right) {
   if (!left || !right || typeof left !== "object" || typeof right !== "object") return left === right;

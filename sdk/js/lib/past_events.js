@@ -33,7 +33,15 @@ export function readPastEvent(value, fromStep) {
     return Object.fromEntries(Object.entries(saved).filter(([name]) => !names.has(name)));
   };
   const fields = EVENT_FIELDS.filter((name) => given[name] != null).map((name) => [name, given[name]]);
-  return { ...Object.fromEntries(fields), steps: keep("step", given.steps), answers: keep("question", given.answers) };
+  const kept = keep("step", given.steps);
+  const steps = fromStep == null ? kept : Object.fromEntries(Object.entries(kept).map(dropInput));
+  return { ...Object.fromEntries(fields), steps, answers: keep("question", given.answers) };
+}
+
+/** Let a test give a model's saved response another prompt. See run_inputs.js. */
+function dropInput([name, saved]) {
+  const isResponse = ["event", "prompt", "context"].every((key) => typeof saved?.input?.[key] === "string");
+  return [name, isResponse && "result" in saved ? { result: saved.result } : saved];
 }
 
 /** Return the entries from a step onward. It starts with a question that it has asked. */

@@ -2,61 +2,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { APICallError, generateText, jsonSchema, stepCountIs, streamText, ToolLoopAgent, tool } from "ai";
+import { APICallError, generateText, streamText, ToolLoopAgent } from "ai";
 import { MockLanguageModelV4 } from "ai/test";
 import { currentDelivery, Outage } from "restante-agent";
 import { durable } from "restante-agent/ai-sdk";
 import { getQuestions, makeDelivery, runHandler } from "restante-agent/testing";
-import { z } from "zod";
 
-const SEND = ["send", { text: "Hello" }];
-const APPROVAL = "bot:tool:1.1:send";
-
-/** Return an agent whose model makes each list of calls in turn, and then repeats the prompt and the outputs. */
-function build(turns = [], { tools, send: fields, ...settings } = {}) {
-  const state = { prompts: [], sent: [], failing: new Set() };
-  const doGenerate = async ({ prompt }) => {
-    const { text } = prompt[0].content[0];
-    if (state.failing.has(text)) throw new RangeError("The model is down.");
-    state.prompts.push(text);
-    const calls = turns[prompt.filter(({ role }) => role === "assistant").length];
-    const outputs = prompt.flatMap(({ role, content }) => (role === "tool" ? content : []));
-    const toCall = ([toolName, input, toolCallId], n) => ({
-      type: "tool-call",
-      toolCallId: toolCallId ?? `call_${n}`,
-      toolName,
-      input: JSON.stringify(input),
-    });
-    const answer = { type: "text", text: [text, ...outputs.map(({ output }) => output.value)].join(" | ") };
-    return {
-      content: calls?.map(toCall) ?? [answer],
-      finishReason: { unified: calls ? "tool-calls" : "stop" },
-      usage: { inputTokens: { total: 10 }, outputTokens: { total: 2 } },
-      providerMetadata: { gateway: { cost: "0.25" } },
-      warnings: [],
-    };
-  };
-  const execute = ({ text }) => state.sent.push(text) && `sent ${text}`;
-  const send = tool({ inputSchema: z.object({ text: z.string() }), execute, ...fields });
-  const model = new MockLanguageModelV4({ doGenerate });
-  state.settings = { model, tools: { send, ...tools }, stopWhen: stepCountIs(9), ...settings };
-  state.agent = durable(new ToolLoopAgent({ id: "bot", ...state.settings }));
-  state.run = async (prompt) =>
-    (await state.agent.generate({ prompt: typeof prompt === "string" ? prompt : "Go" })).text;
-  return state;
-}
-
-/** Gives each run of a handler the steps of the earlier ones. */
-function startJob(handler) {
-  const job = { steps: {}, answers: {} };
-  job.run = () => {
-    job.delivery = makeDelivery({}, { steps: job.steps, answers: job.answers });
-    return runHandler(handler, job.delivery).finally(() => (job.steps = job.delivery.event.steps));
-  };
-  return job;
-}
-
-const makeTool = (execute) => tool({ inputSchema: jsonSchema({ type: "object" }), execute });
+import { APPROVAL, build, makeTool, SEND, startJob } from "./ai_sdk_agents.mjs";
 
 test("a replay repeats no call and reports no tokens", async () => {
   const { run, prompts, sent } = build([[SEND, ["send", { text: "Bye" }]], [SEND]]);
@@ -72,9 +24,9 @@ test("a replay repeats no call and reports no tokens", async () => {
 test("generateText is durable too, with a model from prepareStep", async () => {
   const { settings, prompts } = build([[SEND]]);
   const call = { ...settings, model: build().settings.model, prepareStep: () => ({ model: settings.model }) };
-  const job = startJob(async () => (await durable(generateText)({ ...call, prompt: "Go" })).text);
+  const job = startJob(async () => (await durable(generateText, { name: "writer" })({ ...call, prompt: "Go" })).text);
   for (const _ of [1, 2]) assert.equal(await job.run(), "Go | sent Hello");
-  assert.deepEqual([prompts.length, Object.keys(job.steps)[0]], [2, "agent:model:1"]);
+  assert.deepEqual([prompts.length, Object.keys(job.steps)[0]], [2, "writer:model:1"]);
 });
 
 test("the agent works outside a handler", async () => {

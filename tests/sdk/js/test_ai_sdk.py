@@ -12,7 +12,9 @@ from tests.sdk.js.node_tests import HERE, NEWEST_NODE, install_node, with_packag
 
 @pytest.mark.slow
 def test_adapter_follows_the_rules(tmp_path):
-    cases = shutil.copy(HERE / "ai_sdk.test.mjs", with_package_and_ai_sdk(tmp_path))
-    command = [install_node(NEWEST_NODE), "--test", cases]
+    folder = with_package_and_ai_sdk(tmp_path)
+    for path in HERE.glob("ai_sdk*.mjs"):
+        shutil.copy(path, folder)
+    command = [install_node(NEWEST_NODE), "--test", *folder.glob("*.test.mjs")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"

@@ -1,6 +1,16 @@
 /** Tracks the unfinished calls of step() and ask() in one run of a handler, and which steps depend on each of them. */
 import { platform } from "../platform.js";
 
+/**
+ * @import { Holder } from "./held_results.js"
+ *
+ * @typedef {object} CallOptions What an adapter says about a call of a framework's agent.
+ * @property {Holder} [holder] It stands for the agent's run.
+ * @property {boolean} [isHeld] Whether the result is held instead of saved.
+ * @property {boolean} [skipsFailures] Whether a saved result hides the earlier failures.
+ * @property {boolean} [isErrorShown] Whether a model reads the error, so that its copy needs the whole text.
+ */
+
 /** One call of step() or ask(). */
 export class Call {
   /**
@@ -25,6 +35,8 @@ export class Call {
   kind = null;
   /** @type {{error: unknown} | null} */
   failure = null;
+  /** @type {CallOptions} */
+  options = {};
   onAwait = () => {};
 
   /**

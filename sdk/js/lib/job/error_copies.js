@@ -42,12 +42,21 @@ export function describeError(error, maxLength, parts = MAX_PARTS) {
   return hasMembers ? { ...described, members: members.map(describeMember) } : described;
 }
 
+/** Return the field that gives a copy the whole text or JSON of an error, as a model reads it. */
+export function describeShown(error) {
+  try {
+    return { shown: JSON.stringify(error instanceof Error ? String(error) : error) };
+  } catch {
+    return {}; // A framework cannot show this value either.
+  }
+}
+
 /**
  * Return a copy of the nearest class that is known. It has the `name` of the original.
  * @param {Record<string, any>} described
  */
-export function rebuildError({ message, kinds = [], fields = {}, cause, members, partial = false, ...rest }) {
-  if ("value" in rest) return rest.value;
+export function rebuildError({ message, kinds = [], fields = {}, cause, members, partial = false, shown, ...rest }) {
+  if ("value" in rest) return shown ? JSON.parse(shown) : rest.value;
   const names = [...(kinds.length ? kinds : [fields.name]), "Error"];
   const { prototype } = names.map((name) => ownClasses.get(name) ?? seenClasses.get(name)).find(Boolean);
   const isError = prototype === Error.prototype || prototype instanceof Error;
@@ -57,6 +66,10 @@ export function rebuildError({ message, kinds = [], fields = {}, cause, members,
   const parts = { ...(cause && { cause: rebuildError(cause) }), ...(members && { errors: members.map(rebuildError) }) };
   for (const [name, value] of Object.entries({ ...structuredClone(fields), ...parts })) {
     Object.defineProperty(copy, name, { value, enumerable: true, writable: true, configurable: true });
+  }
+  if (shown) {
+    const value = () => (isError && !shown.startsWith('"') ? shown : JSON.parse(shown));
+    Object.defineProperty(copy, isError ? "toString" : "toJSON", { value, writable: true, configurable: true });
   }
   copies.set(copy, partial || !(isNative || ownClasses.has(names[0])));
   return copy;

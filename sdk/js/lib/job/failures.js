@@ -6,7 +6,7 @@
  * the log that the event keeps.
  */
 import { AskFailed } from "../errors.js";
-import { describeError, isPartial } from "./error_copies.js";
+import { describeError, describeShown, isPartial } from "./error_copies.js";
 import { Outage, Reject, Release } from "./outcomes.js";
 
 /**
@@ -71,6 +71,11 @@ export class Failures {
       if (first?.on_redrive) this.#set(name, first.on_redrive);
   }
 
+  /** Return whether the first call of a step gets a copy of an error. */
+  hasFailed(name) {
+    return isFailure(this.#entries.get(name)?.[0] ?? {});
+  }
+
   /** Whether a step has thrown an error or its copy to the handler. */
   get hasThrown() {
     return this.#thrown.size > 0;
@@ -115,6 +120,7 @@ export class Failures {
     if (!isFailure(entry)) {
       const answers = this.#answers.length;
       entry = { ...this.#describe(error), step: call.parentName, answers, after, order: this.#nextOrder++ };
+      if (call.options.isErrorShown) Object.assign(entry, describeShown(error));
       this.#set(name, [...(this.#entries.get(name) ?? []).slice(0, thrown.length), entry]);
       this.#unfollowed.add(entry);
       this.#latest = [entry, call.around];

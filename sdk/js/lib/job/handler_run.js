@@ -26,7 +26,7 @@ import { Steps } from "./steps.js";
 import { UnreadAnswers } from "./unread_answers.js";
 
 /**
- * @import { Call } from "./calls.js"
+ * @import { Call, CallOptions } from "./calls.js"
  * @import { Delivery } from "./delivery.js"
  * @import { AgentOptions, Ending, Handler, Log, Outcome, StepStore } from "../types.js"
  */
@@ -107,11 +107,16 @@ export class HandlerRun {
     this.#takesQuestions = false;
     const ignored = this.#findIgnored();
     const ended = ignored && completes(own) ? this.#addOutcome(ignored, outageErrors, log) : own;
-    if (this.interruption || this.questions.pending || !completes(ended)) await this.#saveFailures(ended);
+    if (!this.#completes(ended) || !this.steps.held.isEmpty) await this.#saveForNextRun(ended);
     this.isClosed = true;
     this.calls.notify();
     this.#stopIgnoring?.();
     return this.#applyInterruption(ended, log);
+  }
+
+  /** @param {(Ending & {outcome: Outcome | null}) | null} own */
+  #completes(own) {
+    return completes(own) && !this.interruption && !this.questions.pending;
   }
 
   /** Interrupt a run that is about to complete on another path than the runs before it. */
@@ -143,10 +148,10 @@ export class HandlerRun {
   }
 
   /**
-   * Save what the next run needs, after a run that does not complete its event.
+   * Save the failures and the held results that the next run needs, or a copy of the event.
    * @param {(Ending & {outcome: Outcome | null}) | null} own
    */
-  async #saveFailures(own) {
+  async #saveForNextRun(own) {
     const { interruption, delivery } = this;
     const { pending } = this.questions;
     if (own?.outcome && !completes(own) && !interruption) {
@@ -155,6 +160,7 @@ export class HandlerRun {
       if (leaseOutcome(own.outcome) instanceof Reject && !this.store.isTest) this.failures.deferUntilRedrive();
     }
     if (!STOPS_WITH_A_LEASE.includes(delivery.stopReason)) return;
+    this.steps.held.end(null, !this.#completes(own));
     try {
       await this.steps.saveFailures(Boolean(pending) || interruption?.error instanceof Release);
     } catch (error) {
@@ -275,12 +281,13 @@ export class HandlerRun {
   }
 
   /** @returns {Promise<any>} */
-  step(name, work, skipsFailures = false) {
-    return this.#start(name, this.isClosed, (call) => this.steps.perform(call, work, skipsFailures));
+  step(name, work, callOptions = {}) {
+    return this.#start(name, callOptions, this.isClosed, (call) => this.steps.perform(call, work));
   }
 
-  ask(name, to, payload, options) {
-    const promise = this.#start(name, !this.#takesQuestions, (call) => this.questions.ask(call, to, payload, options));
+  ask(name, to, payload, options, callOptions = {}) {
+    const perform = (call) => this.questions.ask(call, to, payload, options);
+    const promise = this.#start(name, callOptions, !this.#takesQuestions, perform);
     // Without `await`, the test `decision !== "decline"` would pass.
     const get = () => {
       const error = new TypeError(
@@ -294,11 +301,12 @@ export class HandlerRun {
   /**
    * Return the promise of a call. Its failure is never an unhandled rejection, which would end the process.
    * @param {string} name
+   * @param {CallOptions} options
    * @param {boolean} isLate
    * @param {(call: Call) => Promise<unknown>} perform
    */
-  #start(name, isLate, perform) {
-    const call = this.calls.begin(name);
+  #start(name, options, isLate, perform) {
+    const call = Object.assign(this.calls.begin(name), { options });
     const promise = new CallPromise((resolve, reject) => {
       (isLate || this.interruption ? this.refuse(call) : perform(call)).then(resolve, reject);
     });

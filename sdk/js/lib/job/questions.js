@@ -74,6 +74,7 @@ export class Questions {
    */
   #wait(call, question) {
     this.#run.throwIfStopped(call);
+    this.#run.steps.held.saveBefore(call);
     this.pending ??= question;
     this.#waiting.push(call);
     return this.#run.suspend(call);

@@ -7,23 +7,30 @@ import { copyJson } from "../json.js";
 import { platform } from "../platform.js";
 import { listCauses, rebuildError } from "./error_copies.js";
 import { isFailure, PREFIX } from "./failures.js";
+import { HeldResults } from "./held_results.js";
 import { operationOf, Reject } from "./outcomes.js";
 import { describeInvalid, describeLimit, describeRefusal, MAX_STEPS } from "./step_results.js";
 
 /**
  * @import { Call } from "./calls.js"
  * @import { HandlerRun } from "./handler_run.js"
+ * @import { Holder } from "./held_results.js"
  */
 
 /** Runs, saves and replays the steps of one run. It gives each result to the run's StepStore. */
 export class Steps {
   /** Whether this run has saved a result or a row of failures. */
   hasSaved = false;
+  held = new HeldResults(({ name, result }) => {
+    this.#saving = this.#saving.then(() => this.#saveResult(name, result));
+    this.#saving.catch(() => {}); // The next step or the end of the run gets the error.
+  });
   #run;
   #delivery;
   /** The names of the saved and the unfinished steps, which count towards the limit. */
   #countedNames;
-  #savingFailures = Promise.resolve();
+  /** The rows of failures and the held results, which are saved in order. */
+  #saving = Promise.resolve();
   #turns = [];
 
   /** @param {HandlerRun} run */
@@ -36,12 +43,13 @@ export class Steps {
   }
 
   /**
-   * Return a step's result. With `skipsFailures`, a saved result hides the earlier failures.
+   * Return a step's result.
    * @param {Call} call
    */
-  async perform(call, work, skipsFailures = false) {
+  async perform(call, work) {
     const { failures, unread } = this.#run;
     const { name } = call;
+    const { holder, isHeld, skipsFailures } = call.options;
     this.#run.begin(call, "step");
     const entry = failures.find(call);
     if (isFailure(entry) && !(skipsFailures && this.isSaved(name))) {
@@ -57,14 +65,32 @@ export class Steps {
     }
     if (!this.isSaved(name)) await this.#prepare(call, entry.retry ?? []);
     // A resumed lease comes with the server's steps.
+    let result;
     if (!this.isSaved(name)) {
-      const result = await this.#callFunction(call, work);
+      const returned = await this.#callFunction(call, work);
       await unread.waitToFinish(call);
-      await this.#interrupting(call, () => this.#saveResult(name, result));
+      await this.#interrupting(call, async () => {
+        result = this.#toResult(name, returned);
+        this.held.end(call, false);
+        await this.saveFailures(); // The result may belong to their fallback.
+        if (isHeld) this.held.add(holder, { name, result });
+        else await this.#saveResult(name, result);
+      });
     }
-    failures.keep([name, ...this.#listInnerSteps(call)]);
+    failures.keep(isHeld ? [] : [name, ...this.#listInnerSteps(call)]);
     unread.markRead(unread.listInside(name));
-    return copyJson(this.#delivery.event.steps[name]);
+    return copyJson(this.isSaved(name) ? this.#delivery.event.steps[name] : result);
+  }
+
+  /**
+   * Save the held results of an agent's run that has ended well. The run of the handler waits for that, as for a step.
+   * @param {Holder} holder
+   */
+  async saveHeld(holder) {
+    const { calls } = this.#run;
+    const call = calls.begin("held results");
+    this.held.save(holder);
+    await this.#interrupting(call, () => this.#saving).finally(() => calls.end(call));
   }
 
   isSaved(name) {
@@ -73,11 +99,11 @@ export class Steps {
 
   /** Save the next row of failures, if there is one. After an error, no further row is saved, so the log has no gap. */
   saveFailures(hasEnded = false) {
-    this.#savingFailures = this.#savingFailures.then(() => {
+    this.#saving = this.#saving.then(() => {
       const row = this.#run.failures.takeRow(hasEnded);
       return row ? this.#save(row.name, copyJson(row.result)) : undefined;
     });
-    return this.#savingFailures;
+    return this.#saving;
   }
 
   /** Throw the copies of parallel calls in their old order, because Promise.all() takes the first. */
@@ -101,6 +127,7 @@ export class Steps {
       run.releaseNames([call]);
       await run.refuse(call);
     }
+    this.held.saveBefore(call);
     // A shutdown could cut off a new step, so the handler stops between two steps.
     if (store.isStopping && !calls.running.size) this.#delivery.stop("shutdown");
     await run.unread.waitToStart(call, retryAfter);
@@ -108,7 +135,7 @@ export class Steps {
     await this.#interrupting(call, async () => {
       if (this.#countedNames.add(call.name).size > MAX_STEPS) throw new Reject(describeLimit(call.name));
       run.throwIfStopped(call);
-      await (failures.isUnsaved(call.name) ? this.saveFailures() : this.#savingFailures);
+      await (failures.isUnsaved(call.name) ? this.saveFailures() : this.#saving);
       await store.prepare(this.#delivery);
       if (run.interruption) throw run.interruption.error;
       run.throwIfStopped(call);
@@ -184,6 +211,7 @@ export class Steps {
    */
   #fail(call, error) {
     const { failures, unread, questions, interruption } = this.#run;
+    this.held.end(call, true);
     // The SDK's own error can have caused this one, such as by closing a connection.
     if (!interruption && !call.isIncomplete) {
       const causes = listCauses(error);
@@ -204,16 +232,17 @@ export class Steps {
     return platform.stepContext ? inner.filter(({ kind }) => kind === "step").map(({ name }) => name) : [];
   }
 
-  async #saveResult(name, returned) {
-    let result;
+  #toResult(name, returned) {
     try {
       // Its fields would be saved as a plain object, which completes the event when the handler returns it.
       if (operationOf(returned)) throw new TypeError("result is an outcome. Throw it, or return it from the handler.");
-      result = copyJson(toJsonValue(returned, "result"));
+      return copyJson(toJsonValue(returned, "result"));
     } catch (error) {
       throw this.#reject(name, describeInvalid(name, error), error);
     }
-    await this.saveFailures(); // The result may belong to their fallback.
+  }
+
+  async #saveResult(name, result) {
     await this.#save(name, result);
     this.#delivery.earlierReleases = 0;
     this.#run.questions.redriven = null;

@@ -20,6 +20,7 @@ async function research(input) {
 const inputSchema = z.object({ key: z.string() });
 const assistant = durable(
   new ToolLoopAgent({
+    id: "agent",
     model: openai("scripted"),
     providerOptions: { openai: { store: false } },
     stopWhen: stepCountIs(40),
