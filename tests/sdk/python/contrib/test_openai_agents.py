@@ -34,6 +34,16 @@ class Case:
     account: str = "default"
 
 
+@dataclass
+class ByPrompt:
+    """A script for several runs, with the turns for each prompt."""
+
+    turns: dict
+
+    def reply(self, prompt, outputs):
+        return Script(self.turns.get(prompt, [])).reply(prompt, outputs)
+
+
 def build_agent(*turns, name="bot", **fields):
     return Agent(name, model=OpenAiModel(Script(list(turns))), **fields)
 
@@ -170,11 +180,7 @@ async def test_agent_in_a_tool_asks_once_and_keeps_its_usage(send, sent, config)
 
 
 async def test_parallel_agents_in_tools_share_the_runs_model_and_usage():
-    class Delegating(Script):
-        def reply(self, prompt, outputs):
-            return super().reply(prompt, outputs) if prompt == "Go" else prompt.upper()
-
-    script = Delegating([[("shout", {"input": "a"}), ("shout", {"input": "b"})]])
+    script = ByPrompt({"Go": [[("shout", {"input": "a"}), ("shout", {"input": "b"})]]})
     agent = Agent("bot", tools=[Agent("inner").as_tool("shout", "Shouts.")])
     config = {"model": OpenAiModel(script), **UNTRACED}
 
@@ -199,18 +205,16 @@ async def test_plain_runner_in_a_tool_of_a_nested_agent_is_left_alone():
 
 
 async def test_model_call_inside_a_tool_is_a_part_of_its_step():
-    class Summarizing(Script):
-        def reply(self, prompt, outputs):
-            return "Short" if prompt == "Summarize" else super().reply(prompt, outputs)
-
     @function_tool
     async def summarize(context: ToolContext) -> str:
         inner, config = Agent("inner", model=context.agent.model), {"tracing_disabled": True}
         return (await agents.Runner.run(inner, "Summarize", run_config=config)).final_output
 
-    agent = Agent("bot", model=OpenAiModel(Summarizing([[("summarize", {})]])), tools=[summarize])
+    agent = Agent(
+        "bot", model=OpenAiModel(ByPrompt({"Go": [[("summarize", {})]]})), tools=[summarize]
+    )
     job = Job(lambda _: run_openai_agent(agent))
-    assert [await job.run(), await job.run()] == ["Go | Short"] * 2
+    assert [await job.run(), await job.run()] == ["Go | Summarize"] * 2
 
 
 @pytest.mark.parametrize("is_in_config", [False, True])
@@ -228,6 +232,47 @@ async def test_nobody_is_asked_about_input_that_a_guardrail_blocks(is_in_config)
     with pytest.raises(agents.InputGuardrailTripwireTriggered):
         await job.run()
     assert (get_questions(job.delivery), agent.model.script.prompts) == ({}, [])
+
+
+async def test_tool_can_run_its_own_agent_with_runner(send, sent):
+    @function_tool
+    async def again(context: ToolContext) -> str:
+        return (await agents.Runner.run(context.agent, "Inner", run_config=UNTRACED)).final_output
+
+    model = OpenAiModel(ByPrompt({"Go": [[("again", {})]], "Inner": [[SEND]]}))
+    agent = Agent("bot", model=model, tools=[again, function_tool(send)])
+    job = Job(lambda _: run_openai_agent(agent))
+    assert await job.run() == await job.run() == "Go | Inner | sent Hello"
+    assert sent == ["Hello"]
+
+
+async def test_hook_that_borrows_the_model_does_not_cancel_another_tool(send):
+    borrowed = asyncio.Event()
+
+    class Hooks(agents.AgentHooks):
+        async def on_tool_end(self, context, agent, tool, result):
+            await agents.Runner.run(Agent("judge", model=agent.model), "Ok?", run_config=UNTRACED)
+            borrowed.set()
+
+    @function_tool
+    async def wait() -> bool:
+        return await borrowed.wait()
+
+    model = OpenAiModel(ByPrompt({"Go": [[SEND, ("wait", {})]]}))
+    agent = Agent("bot", model=model, tools=[function_tool(send), wait], hooks=Hooks())
+    assert await Job(lambda _: run_openai_agent(agent)).run() == "Go | sent Hello | True"
+
+
+async def test_error_of_the_approvals_function_leaves_an_agent_in_a_tool(send):
+    billing = build_agent([SEND], name="billing", tools=[function_tool(send, needs_approval=True)])
+    support = build_agent([("ask", {"input": "a"})], tools=[billing.as_tool("ask", "Asks.")])
+    job = Job(lambda _: run(support, approvals=lambda *_: {}["customer"]))
+    with pytest.raises(KeyError, match="customer"):
+        await job.run()
+    assert support.model.script.prompts == ["Go"]
+    job.handler = lambda _: run(support, approvals=lambda *_: {"to": "finance"})
+    assert await job.run() is None
+    assert len(get_questions(job.delivery)) == 1
 
 
 async def test_agents_in_guardrails_and_hooks_are_saved(send):

@@ -11,6 +11,7 @@ import agents
 import pytest
 from agents import Agent, ToolGuardrailFunctionOutput, function_tool
 from agents.mcp import MCPServerStdio
+from agents.testing import ScriptedModel, assistant_message, function_call
 from pydantic import BaseModel, Field, SecretStr
 
 from restante_agent import Reject
@@ -120,6 +121,31 @@ async def test_nobody_is_asked_about_a_response_that_fails_the_run(send):
     with pytest.raises(agents.ModelBehaviorError):
         await job.run()
     assert (get_questions(job.delivery), job.steps) == ({}, {})
+
+
+async def test_retry_gets_past_broken_arguments_that_fail_the_run(send, sent):
+    calls = [[function_call("send", text, call_id="c1")] for text in ('{"te', '{"text": "Hi"}')]
+    model = ScriptedModel([*calls, [assistant_message("Done")]])
+    agent = Agent("bot", model=model, tools=[function_tool(send, failure_error_function=None)])
+    job = Job(lambda _: run_openai_agent(agent))
+    with pytest.raises(agents.ModelBehaviorError):
+        await job.run()
+    assert (await job.run(), sent) == ("Done", ["Hi"])
+
+
+@pytest.mark.parametrize(
+    ("formatter", "text"),
+    [
+        (lambda error: f"{error.kind} {error.default_message}", "approval_rejected The tool did"),
+        (lambda _: asyncio.sleep(0, "Never ask again."), "Never ask again."),
+        (lambda _: None, "a person declined"),
+    ],
+)
+async def test_runs_formatter_words_a_refusal(send, formatter, text):
+    agent = build_agent([SEND], tools=[function_tool(send, needs_approval=True)])
+    job = Job(lambda _: run_openai_agent(agent, tool_error_formatter=formatter))
+    job.answers["bot:tool:1.1:send"] = "decline"
+    assert text in await job.run()
 
 
 async def test_rule_is_not_applied_to_a_call_that_has_run(send, sent):

@@ -67,7 +67,7 @@ class RestanteRunner:
             except QuestionError as wrapped:
                 raise wrapped.error from wrapped.error.__cause__
             finally:
-                wrappers.is_active = False
+                wrappers.has_ended = True
         if result.interruptions:
             await refuse(
                 delivery,

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import inspect
 import json
+from contextvars import ContextVar
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import agents
 from agents import (
@@ -23,7 +24,11 @@ from agents import (
     ToolOutputGuardrail,
     ToolOutputGuardrailData,
 )
-from agents.tool import get_function_tool_origin, invoke_function_tool
+from agents.tool import (
+    get_function_tool_origin,
+    invoke_function_tool,
+    resolve_function_tool_failure_error_function,
+)
 from agents.tool_context import ToolContext
 from openai.types.responses import ResponseFunctionToolCall
 from pydantic_core import from_json
@@ -40,6 +45,8 @@ _LOCAL_TOOLS = (
     agents.CustomTool,
     agents.LocalShellTool,
 )
+
+_current_call: ContextVar[_Call | None] = ContextVar("restante_tool_call", default=None)
 
 
 class QuestionError(agents.AgentsException):
@@ -58,6 +65,7 @@ class _Call:
     place: str
     verdict: Verdict | None = None
     is_edited: bool = False
+    nested_error: Exception | None = None
 
     @property
     def tool_name(self) -> str:
@@ -78,6 +86,13 @@ class Tools:
     def __init__(self, run: AgentRun, nested: NestedRunner, *, has_hooks: bool) -> None:
         self._run, self._nested, self._has_hooks = run, nested, has_hooks
         self._calls: dict[str, _Call] = {}
+        self._outer_call = _current_call.get()
+
+    @property
+    def is_in_call(self) -> bool:
+        """Whether the caller is one of these tools, or its guardrail or hook."""
+        call = _current_call.get()
+        return call is not None and self._calls.get(call.item.call_id) is call
 
     async def wrap(self, tool: agents.Tool, agent: Agent[Any]) -> agents.Tool:
         """Return a copy of a tool whose calls are steps, or refuse the tool."""
@@ -129,14 +144,18 @@ class Tools:
 
     def remove_own_guardrails(self, result: agents.RunResult) -> None:
         """Leave only the results of the user's guardrails in a run's result."""
-        results: list[Any]
-        for results in (result.tool_input_guardrail_results, result.tool_output_guardrail_results):
+        lists: list[Any] = [
+            result.tool_input_guardrail_results,
+            result.tool_output_guardrail_results,
+        ]
+        for results in lists:
             results[:] = [item for item in results if item.guardrail.name != _OWN_GUARDRAIL]
 
     async def _approve(
         self, tool: FunctionTool, data: ToolInputGuardrailData
     ) -> ToolGuardrailFunctionOutput:
         context, call = data.context, self._calls[data.context.tool_call_id]
+        _current_call.set(call)  # The runner gives each call a task of its own.
         is_new = call.verdict is None and not self._run.is_saved(call.place)
         if is_new and await _needs_approval(tool, context, call):
             execution = context.run_config and context.run_config.tool_execution
@@ -148,10 +167,12 @@ class Tools:
             try:
                 await self._ask(call)
             except Exception as error:
-                raise QuestionError(error) from error
+                self._fail(error)
             context.tool_arguments = call.item.arguments
         if call.verdict and call.verdict.arguments is None:
-            return ToolGuardrailFunctionOutput.reject_content(call.verdict.refusal)
+            return ToolGuardrailFunctionOutput.reject_content(
+                await _word_refusal(call.verdict.refusal, context)
+            )
         return ToolGuardrailFunctionOutput.allow()
 
     async def _ask(self, call: _Call) -> None:
@@ -160,6 +181,12 @@ class Tools:
         # JSON, because 1 equals True in Python. The model's own spelling stays unless it is edited.
         if approved is not None and _canonical(approved) != _canonical(call.arguments):
             call.item.arguments, call.is_edited = json.dumps(approved, ensure_ascii=False), True
+
+    def _fail(self, error: Exception) -> NoReturn:
+        """End this run with a question's error, and also the run of the tool that has started it."""
+        if self._outer_call is not None:
+            self._outer_call.nested_error = error
+        raise QuestionError(error) from error
 
     def _wrap_guardrail(self, guardrail: Any) -> Any:
         check = partial(self._check, guardrail)
@@ -204,7 +231,11 @@ class Tools:
                 return form.dump(result, before, context.usage)
             finally:
                 context.usage = usage
+                if call.nested_error is not None:  # The tool would pass it on to the model.
+                    self._fail(call.nested_error)
 
+        if _fails_before_start(tool, context, call):  # A step would make the response final.
+            return await invoke()
         saved = await self._run.call_tool(call.place, invoke)
         if reason := form.explain_loss(saved):
             await refuse(self._run.delivery, reason)
@@ -213,6 +244,34 @@ class Tools:
 
 def _canonical(arguments: object) -> str:
     return json.dumps(arguments, sort_keys=True)
+
+
+def _fails_before_start(tool: FunctionTool, context: ToolContext[Any], call: _Call) -> bool:
+    """Return whether a call's broken JSON ends the run before the tool's function gets it."""
+    try:
+        json.loads(call.item.arguments or "{}")
+    except ValueError:
+        is_handled = resolve_function_tool_failure_error_function(tool, context) is not None
+        return hasattr(tool, "__wrapped__") and not is_handled
+    return False
+
+
+async def _word_refusal(refusal: str, context: ToolContext[Any]) -> str:
+    """Return what to tell the model, which the run's `tool_error_formatter` can decide."""
+    if not (formatter := context.run_config and context.run_config.tool_error_formatter):
+        return refusal
+    text: Any = formatter(
+        agents.ToolErrorFormatterArgs(
+            kind="approval_rejected",
+            tool_type="function",
+            tool_name=context.qualified_tool_name,
+            call_id=context.tool_call_id,
+            default_message=refusal,
+            run_context=context,
+        )
+    )
+    text = await text if inspect.isawaitable(text) else text
+    return text if isinstance(text, str) else refusal
 
 
 def _pass_error(tool: FunctionTool, data: ToolOutputGuardrailData) -> ToolGuardrailFunctionOutput:

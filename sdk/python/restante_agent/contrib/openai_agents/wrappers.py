@@ -22,14 +22,19 @@ class Wrappers(agents.ModelProvider):
     """Wraps the agents and models of one run.
 
     Attributes:
-        is_active: Whether the run is going on. Afterwards, a wrapper acts like its original.
+        has_ended: Whether the run has ended.
 
     """
 
     def __init__(self, run: AgentRun, tools: Tools, provider: agents.ModelProvider) -> None:
-        self.tools, self.is_active = tools, True
+        self.tools, self.has_ended = tools, False
         self._run, self._provider = run, provider
         self._agents: dict[int, _AgentView] = {}
+
+    @property
+    def is_active(self) -> bool:
+        """False for code that has borrowed a wrapper, such as a tool. It acts like its original there."""
+        return not (self.has_ended or self._run.is_in_call or self.tools.is_in_call)
 
     def get_model(self, model_name: str | None) -> Model:
         """Return a model of the run's own provider."""
@@ -66,7 +71,7 @@ class Wrappers(agents.ModelProvider):
 
     async def call_model(self, model: Model, *arguments: Any, **options: Any) -> ModelResponse:
         """Return the model's next response, or the saved one."""
-        if self._run.is_in_call or not self.is_active:  # A tool can borrow its agent's model.
+        if not self.is_active:
             return await model.get_response(*arguments, **options)
         options["input"] = self.tools.add_edits(options["input"])
 
@@ -175,7 +180,8 @@ def _dump_response(response: ModelResponse) -> dict[str, Any]:
 
 
 def _load_response(saved: dict[str, Any]) -> ModelResponse:
-    response = ModelResponse(**saved | {"output": []})
+    items = saved.pop("output")
+    response = ModelResponse(output=[], **saved)
     # Like the provider's client, accept items with missing fields.
-    response.output = Response.model_construct(output=saved["output"]).output
+    response.output = Response.model_construct(output=items).output
     return response
