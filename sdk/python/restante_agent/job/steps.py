@@ -201,7 +201,7 @@ class Steps:
                         await held.save(is_async=is_async)
         if cancellation is not None:
             raise cancellation
-        return plain
+        return self.saved.get(call.name, plain)  # Another result can arrive with a resumed lease.
 
     async def _call(self, call: Call, function: Callable[[], Any], *, is_async: bool) -> Finished:
         context = current_handler.get() or self._delivery.context  # A plain thread lacks it.
