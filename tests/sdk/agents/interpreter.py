@@ -138,10 +138,10 @@ class Interpreter:
     def write_instructions(self, name, case):
         return f"You are {name}. You serve {case.customer}."
 
-    def decide(self, arguments):
+    def decide(self, key):
         """Return whether a person lets a tool run, without an adapter."""
-        self.world.record("asked", arguments["key"])
-        return self.program["decisions"][arguments["key"]] in ("accept", "edit")
+        self.world.record("asked", key)
+        return self.program["decisions"][key] in ("accept", "edit")
 
     def use_tool(self, tool, case, key, amount, mark):
         """Record a tool's call, and return its result. A subclass builds files and errors."""

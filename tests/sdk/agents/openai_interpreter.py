@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-import json
+import re
 
 import openai
 from agents import (
@@ -19,7 +19,7 @@ from pydantic_core import to_jsonable_python
 
 from restante_agent.contrib.openai_agents import RestanteRunner
 from tests.sdk.agents.interpreter import IMAGE, Answer, Case, Interpreter, Receipt, pass_ticks
-from tests.sdk.agents.programs import REPLY
+from tests.sdk.agents.programs import INVALID, REPLY
 
 IMAGE_URL = f"data:image/png;base64,{base64.b64encode(IMAGE).decode()}"
 
@@ -78,7 +78,8 @@ class OpenAIInterpreter(Interpreter):
         while result.interruptions:
             state = result.to_state()
             for item in result.interruptions:
-                if self.decide(json.loads(item.raw_item.arguments)):
+                key = re.search(r"key\d+", item.raw_item.arguments)
+                if self.decide(key[0] if key else INVALID):
                     state.approve(item)
                 else:
                     state.reject(item, rejection_message=REPLY)

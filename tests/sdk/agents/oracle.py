@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from tests.sdk.agents.programs import CHANGES, REPLY
+from tests.sdk.agents.programs import CHANGES, INVALID, REPLY
 from tests.sdk.agents.provider import MARK
 
 INTERRUPTED = ("crash", "release")
@@ -46,22 +46,21 @@ class _Judge:
         self.program, self.plain, self.durable = program, plain, durable
         self.verdict, self.last_run = Verdict(), durable.runs[-1]
         self.is_complete = self.last_run["outcome"] == "ack"
-        self.tools = {
-            call["arguments"].get("key"): tool
-            for script in program["scripts"]
-            for turn in script["turns"]
-            for call in turn.get("calls", [])
-            for tool in program["agents"][script["agent"]]["tools"]
-            if tool["name"] == call["tool"]
-        }
-        self.decisions = {
-            f"call_s{index}t{number}c{position}": program["decisions"].get(
-                call["arguments"].get("key")
-            )
-            for index, script in enumerate(program["scripts"])
-            for number, turn in enumerate(script["turns"])
-            for position, call in enumerate(turn.get("calls", []))
-        }
+        self.tools = {}  # By the key of a call.
+        self.decisions = {}  # By the ID of each call that can wait for a person.
+        for index, script in enumerate(program["scripts"]):
+            tools = {tool["name"]: tool for tool in program["agents"][script["agent"]]["tools"]}
+            for number, turn in enumerate(script["turns"]):
+                self.add_turn(f"call_s{index}t{number}", turn, tools)
+
+    def add_turn(self, prefix, turn, tools):
+        if turn.get("bad") in ("broken JSON", "wrong arguments"):
+            self.decisions[f"{prefix}c0"] = self.program["decisions"][INVALID]
+        for position, call in enumerate(turn.get("calls", [])):
+            key, tool = call["arguments"].get("key"), tools[call["tool"]]
+            self.tools[key] = tool
+            decision = "nested" if tool.get("is_native") else self.program["decisions"].get(key)
+            self.decisions[f"{prefix}c{position}"] = decision
 
     def report(self, fault, evidence):
         self.verdict.faults.setdefault(fault, str(evidence))
@@ -111,13 +110,20 @@ class _Judge:
         needed = {self.normalize(exchange) for exchange in self.plain.model.exchanges}
         if self.is_complete and (missing := needed - set(sent)):
             self.report("missing request", _show_difference(min(missing), set(sent)))
-        lost_runs = sum(run["outcome"] not in ("ack", "ask") for run in self.durable.runs)
-        request, count = Counter(sent).most_common(1)[0] if sent else ("", 0)
-        if count > 1 + lost_runs:
-            self.report("repeated request", request)
         if self.list_stale(self.durable) - self.list_stale(self.plain):
             self.report("lost reasoning", "A thinking block no longer fits its signature.")
+        self.check_repetitions(sent)
         self.check_one_path(sent)
+
+    def check_repetitions(self, sent):
+        """Check that only a run that was interrupted or has failed loses a good response."""
+        lost_runs = sum(run["outcome"] not in ("ack", "ask") for run in self.durable.runs)
+        pairs = zip(sent, self.durable.exchanges, strict=False)
+        for request, count in Counter(
+            text for text, item in pairs if "bad" not in item.turn
+        ).items():
+            if count > 1 + lost_runs:
+                self.report("repeated request", request)
 
     def list_stale(self, history):
         """Return the requests with stale thinking. A framework can cause that without an adapter too."""
@@ -164,7 +170,7 @@ class _Judge:
         if self.is_complete and expected - asked:
             self.report("missing question", expected - asked)
         for _, name, question in self.durable.list_entries("asked"):
-            if self.program["describes_approvals"] and name in self.program["decisions"]:
+            if self.program["describes_approvals"] and name in self.tools:
                 self.check_description(question)
 
     def check_description(self, question):

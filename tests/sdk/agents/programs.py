@@ -18,6 +18,8 @@ from random import Random
 LARGE_AMOUNT, EDITED_AMOUNT, REPLY = 900, 173, "Ask the customer first."
 RESULTS = {"text": 5, "data": 2, "typed": 2, "number": 1, "file": 2, "error": 2, "other error": 1}
 BAD_RESPONSES = ["error", "unknown tool", "broken JSON", "wrong arguments", "wrong output"]
+INVALID = "invalid"
+"""Replaces the key of a call with invalid arguments, which the Agents SDK puts to a person."""
 STATEMENTS = {"run": 8, "conversation": 3, "parallel": 3, "each": 3, "catch": 3}
 CHANGES = {"assign": "account", "append": "notes", "new key": "coupon"}
 """The effects that change the context, with the field that a refusal must name."""
@@ -26,7 +28,7 @@ CHANGES = {"assign": "account", "append": "notes", "new key": "coupon"}
 class _Generator:
     def __init__(self, seed):
         self.random, self.call_count = Random(seed), 0
-        self.agents, self.scripts, self.decisions = {}, [], {}
+        self.agents, self.scripts, self.decisions = {}, [], {INVALID: "decline"}
         self.uncaught, self.outermost = [], []  # The scripts whose errors a handler does not catch.
 
     def happens(self, probability):

@@ -66,7 +66,7 @@ class PydanticInterpreter(Interpreter):
 
     async def approve(self, _, requests):
         approvals = {
-            call.tool_call_id: self.decide(call.args_as_dict()) or ToolDenied(REPLY)
+            call.tool_call_id: self.decide(call.args_as_dict()["key"]) or ToolDenied(REPLY)
             for call in requests.approvals
         }
         return requests.build_results(approvals=approvals)

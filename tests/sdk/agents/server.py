@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.sdk.agents.programs import EDITED_AMOUNT, REPLY
+from tests.sdk.agents.programs import EDITED_AMOUNT, INVALID, REPLY
 from tests.sdk.agents.provider import Model
 from tests.sdk.jobs.server import FAILURES_PREFIX, MAX_ATTEMPTS
 
@@ -104,6 +104,8 @@ class Event:
         """Answer a question, and return its entry for the log."""
         name, proposal = question["name"], question["payload"].get("proposal")
         key = proposal.get("key") if isinstance(proposal, dict) else None
+        if key is None and ":tool:" in name:
+            key = INVALID
         decision = self.program["decisions"].get(key, "accept")
         value = {"accept": proposal, "respond": REPLY}.get(decision)
         if decision == "edit":

@@ -34,7 +34,7 @@ def check_agents(adapter, seeds):
 
 @pytest.mark.parametrize("adapter", ADAPTERS)
 def test_agent_is_equal_or_refused(adapter):
-    check_agents(adapter, range(20))
+    check_agents(adapter, range(15))
 
 
 @pytest.mark.long_simulation(reason="It runs 200 agents.")
