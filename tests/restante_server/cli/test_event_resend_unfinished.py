@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from restante.ids import Prefix, parse_id
+from restante.inbox.state import retention
 from tests.blueprints.support.asks import ask, redrive
 from tests.blueprints.support.erasure import change_project, erase
 from tests.blueprints.support.events import settle, settle_next
@@ -63,6 +65,18 @@ def test_cancelled_scheduled_event_is_sent_until_it_is_erased(cli, jobs):
     assert cli.json("event resend", event["event_id"])["event_id"] == jobs.claim()["event_id"]
     erase(jobs.admin, event)
     assert "was erased" in cli.error("event resend", event["event_id"])
+
+
+def test_archived_cancelled_event_is_refused_with_the_cause(cli, jobs):
+    original = jobs.start()
+    jobs.step("a", "b")
+    jobs.quarantine()
+    cli.json("event cancel", original)
+    jobs.world.pass_time(31 * 86_400)
+    inbox_id, run = parse_id(Prefix.AGENT, jobs.writer.id), jobs.world.state.database.run
+    run(lambda session: retention.advance_oldest_cursor(session, inbox_id))
+    assert run(lambda session: retention.archive(session, inbox_id)) == 1
+    assert "was archived" in cli.error("event resend --from-step b", original)
 
 
 def test_redriven_or_amended_event_is_refused(cli, jobs):
