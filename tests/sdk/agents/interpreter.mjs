@@ -24,7 +24,14 @@ class Client {
   close() {}
 }
 
-const buildCase = (customer) => ({ customer, account: "default", notes: [], extras: {}, client: new Client(), _cache: {} });
+const buildCase = (customer) => ({
+  customer,
+  account: "default",
+  notes: [],
+  extras: {},
+  client: new Client(),
+  _cache: {},
+});
 
 export class Interpreter {
   constructor({ program, url, number, is_plain: isPlain }, delivery, world) {
@@ -43,7 +50,10 @@ export class Interpreter {
     for (const [number, statement] of this.program.handler.entries()) {
       const result = await this[statement.kind](statement, ...statement.runs);
       if (statement.then === "ask") {
-        const { decision } = await this.delivery.ask(`review-${number}`, "approvals", { text: "OK?", proposal: result });
+        const { decision } = await this.delivery.ask(`review-${number}`, "approvals", {
+          text: "OK?",
+          proposal: result,
+        });
         if (decision !== "accept") break;
       }
       const name = `send-${number}`;
@@ -142,7 +152,10 @@ export class Interpreter {
       tools: Object.fromEntries(spec.tools.map((item) => [item.name, this.buildTool(item)])),
       toolsContext: Object.fromEntries(spec.tools.map((item) => [item.name, context])),
     };
-    const describe = (toolName, _, { toolsContext }) => ({ to: "refunds", text: `Run ${toolName} for ${toolsContext[toolName].customer}?` });
+    const describe = (toolName, _, { toolsContext }) => ({
+      to: "refunds",
+      text: `Run ${toolName} for ${toolsContext[toolName].customer}?`,
+    });
     const options = { name, approvals: this.program.describes_approvals ? describe : "approvals" };
     const adapt = (target) => (this.isPlain ? target : durable(target, options));
     if (spec.is_function) return (messages) => adapt(generateText)({ ...settings, messages });

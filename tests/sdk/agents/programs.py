@@ -3,9 +3,9 @@
 A program has these keys:
 
 - `agents`: by name, the `tools`, whether the output `is_typed`, and Pydantic AI's `retries`.
-- `scripts`: for each run, its `agent` and the model's `turns`.
-  A turn has `calls`, or is `bad`, or else is the answer.
-  A bad turn with `times` is served only so often, and only in a handler. The next turn replaces it.
+- `scripts`: for each run, its `agent` and the model's `turns`. A turn has `calls`, or is `bad`, or
+  else is the answer. A bad turn with `times` is served only so often, and only in a handler. After
+  that, the next turn replaces it.
 - `decisions`: a person's decision for each call that needs approval, by the call's argument `key`.
 - `handler`: the statements. Each has a `kind` and `runs`, and says what `then` happens to its result.
 - `faults`: by the number of the handler's run, a crash or a stop and its position in the run's log.
