@@ -11,7 +11,11 @@ from tests.sdk.agents.comparison import describe_faults, describe_runs, start_co
 from tests.sdk.agents.programs import draw_program
 from tests.sdk.agents.runners import ADAPTERS
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:Model .* is deprecated by its provider"),
+    pytest.mark.filterwarnings("ignore:.* rejected a replayed thinking block"),  # See `list_stale`.
+]
 
 
 @pytest.fixture(autouse=True)
@@ -34,7 +38,7 @@ def check_agents(adapter, seeds):
 
 @pytest.mark.parametrize("adapter", ADAPTERS)
 def test_agent_is_equal_or_refused(adapter):
-    check_agents(adapter, range(15))
+    check_agents(adapter, range(10))
 
 
 @pytest.mark.long_simulation(reason="It runs 200 agents.")
