@@ -138,7 +138,8 @@ export class AgentRun {
     const name = await this.#name(place);
     await this.checkChanges(place);
     const isReplay = await this.isSaved(place);
-    if (!(await this.isSettled(place)) && (await this.#hasNextResponse())) {
+    const isAnswered = await this.#hasNextResponse();
+    if (isAnswered && !(await this.isSettled(place))) {
       throw refuse(
         this.delivery,
         `The call ${quote(name)} did not run before the model's next response was saved, but would run now. Restore ` +
@@ -146,7 +147,9 @@ export class AgentRun {
       );
     }
     if (!isReplay) await this.#checkRenaming(toolName);
-    const { changed, ...saved } = await this.#perform(name, () => this.#watchContext(toolName, work));
+    const { changed, ...saved } = await this.#perform(name, () => this.#watchContext(toolName, work)).finally(() => {
+      if (isAnswered) this.delivery.handlerRun.failures.keep([name]); // Even if this run fails before that response.
+    });
     if (changed && !isReplay) this.#refuseChanges(name, Object.keys(changed.fields), changed.tools);
     return readResult(saved);
   }

@@ -14,7 +14,8 @@ export const APPROVAL = "bot:tool:1.1:send";
  */
 export function build(turns = [], { tools, send: fields, approvals, ...settings } = {}) {
   const state = { prompts: [], requests: [], sent: [], failing: new Set(), texts: [] };
-  const doGenerate = async ({ prompt }) => {
+  const doGenerate = async ({ prompt, abortSignal }) => {
+    abortSignal?.throwIfAborted();
     const { text } = prompt.find(({ role }) => role === "user").content[0];
     if (state.failing.has(text)) throw new RangeError("The model is down.");
     state.prompts.push(text);

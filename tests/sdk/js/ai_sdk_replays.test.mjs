@@ -329,6 +329,18 @@ test("a call that was invalid does not run after the model has moved on", async 
   assert.deepEqual(agent.sent, []);
 });
 
+test("a tool's error stays final if a replay fails before the response to it", async () => {
+  let [calls, isDown] = [0, false];
+  const flaky = makeTool(() => Promise.reject(new Error(`No route ${++calls}`)));
+  const prepareStep = ({ stepNumber }) => (isDown && stepNumber ? Promise.reject(new RangeError("Down.")) : {});
+  const job = startJob(build([[["flaky", {}]]], { tools: { flaky }, prepareStep }).run);
+  await job.run();
+  isDown = true;
+  await assert.rejects(job.run(), RangeError);
+  isDown = false;
+  assert.equal(await job.run(), "Go | Error: No route 1");
+});
+
 test("a question is asked although a limit holds back other runs", async () => {
   const { run } = build([[SEND]], { send: MARKED });
   const job = startJob(({ step, handlerRun }) => {
