@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 import agents
 from agents import (
@@ -167,7 +167,7 @@ class Tools:
             try:
                 await self._ask(call)
             except Exception as error:
-                self._fail(error)
+                raise self._carry(error) from error
             context.tool_arguments = call.item.arguments
         if call.verdict and call.verdict.arguments is None:
             return ToolGuardrailFunctionOutput.reject_content(
@@ -182,11 +182,11 @@ class Tools:
         if approved is not None and _canonical(approved) != _canonical(call.arguments):
             call.item.arguments, call.is_edited = json.dumps(approved, ensure_ascii=False), True
 
-    def _fail(self, error: Exception) -> NoReturn:
-        """End this run with a question's error, and also the run of the tool that has started it."""
+    def _carry(self, error: Exception) -> QuestionError:
+        """Return a question's error for the runner. It also ends the tool that started this run."""
         if self._outer_call is not None:
             self._outer_call.nested_error = error
-        raise QuestionError(error) from error
+        return QuestionError(error)
 
     def _wrap_guardrail(self, guardrail: Any) -> Any:
         check = partial(self._check, guardrail)
@@ -232,7 +232,7 @@ class Tools:
             finally:
                 context.usage = usage
                 if call.nested_error is not None:  # The tool would pass it on to the model.
-                    self._fail(call.nested_error)
+                    raise self._carry(call.nested_error) from call.nested_error
 
         if _fails_before_start(tool, context, call):  # A step would make the response final.
             return await invoke()
