@@ -48,8 +48,17 @@ _MAX_STORED_URL_LENGTH = 180
 _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
 CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
-# The characters that start a spreadsheet formula, also in full width and after spaces.
-_FORMULA = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r\n]")
+_MAX_CELL_LENGTH = 32_767
+"""Excel's limit, in characters."""
+_NEGATIVE_NUMBER = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+_FORMULA_SIGN = r"[=+\-@\uff1d\uff0b\uff0d\uff20]"
+"""The characters that start a spreadsheet formula, also in full width."""
+_FORMULA_START = re.compile(
+    rf"^(?=\s*{_FORMULA_SIGN}|[\t\r\n])"
+    # A spreadsheet that does not split at commas ignores the quotation marks around a value. A cell
+    # then starts after each of its own separators, and after each line break.
+    rf'|(?<=[;\t\r\n])(?=(?:"|[^\S\t\r\n])*{_FORMULA_SIGN})'
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,9 +244,11 @@ def url_after_sign_in() -> str:
 
 
 def escape_csv_cell(text: str | None) -> str:
-    """Prefix text with an apostrophe if a spreadsheet would run it as a formula."""
+    """Put an apostrophe wherever a spreadsheet could read the start of a formula."""
     value = text or ""
-    return f"'{value}" if _FORMULA.match(value) else value
+    if not _NEGATIVE_NUMBER.fullmatch(value):
+        value = _FORMULA_START.sub("'", value)
+    return value if len(value) <= _MAX_CELL_LENGTH else f"{value[: _MAX_CELL_LENGTH - 1]}…"
 
 
 def format_csv_row(cells: Iterable[str | None]) -> str:
