@@ -46,6 +46,17 @@ def parse_http_date(text: str) -> datetime:
         raise ValueError(f"{text!r} is out of range.") from None
 
 
+def explain_empty_range(since: datetime | None, until: datetime | None) -> str | None:
+    """Return an error message if no time is in the range, which excludes its end."""
+    if since is None or until is None or since < until:
+        return None
+    message = "The end of the time range must be later than its start."
+    if since.date() != until.date():
+        return message
+    next_day = since.date() + timedelta(days=1)
+    return f"{message} For all of {since.date()}, end it at {next_day}T00:00."
+
+
 def _to_naive_utc(moment: datetime, added_seconds: int = 0) -> datetime:
     try:
         aware = moment if moment.tzinfo else moment.replace(tzinfo=UTC)

@@ -37,6 +37,7 @@ from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante.storage.search_steps import SearchPage
+from restante.times import explain_empty_range
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("audit", __name__)
@@ -182,6 +183,8 @@ def parse_audit_filter(session: Session, args: MultiDict[str, str]) -> AuditFilt
         if name in fields:
             filters |= _resolve_name(session, name, fields[name])
     times, time_errors = parse_times(fields, "since", "until")
+    if problem := explain_empty_range(times.get("since"), times.get("until")):
+        errors["until"] = problem
     return AuditFilter(fields, filters | times, errors | time_errors)
 
 

@@ -23,7 +23,7 @@ from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.lifecycle import Status
 from restante.models.accounts import PrincipalKind
 from restante.storage.clock import database_now
-from restante.times import YEARS, parse_time
+from restante.times import YEARS, explain_empty_range, parse_time
 
 MAX_VALUE_LENGTH = 320
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
@@ -182,8 +182,8 @@ def parse_filter(
         except ValueError as error:
             problems[name[:60]] = str(error)
     filters = EventFilter(**fields)
-    if filters.since and filters.until and filters.until <= filters.since:
-        problems["until"] = "The end of the time range must be later than its start."
+    if problem := explain_empty_range(filters.since, filters.until):
+        problems["until"] = problem
     if problems:
         raise InvalidFilter(problems)
     return filters

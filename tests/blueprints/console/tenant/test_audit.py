@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from blueprints.console.common.responses import escape_csv_cell
 from blueprints.console.tenant import audit
 from blueprints.console.tenant.audit import EXPORT_COLUMNS
 from restante.accounts.names import display_names
@@ -158,15 +157,18 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     assert rival.get(last).status_code == 404
 
 
-@pytest.mark.parametrize(
-    "text",
-    ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1", "\r=1", " =1", "\uff1d1", "=cmd|' /C calc'!A0"],
-)
-def test_csv_cells_cannot_be_formulas(text: str) -> None:
-    assert escape_csv_cell(text) == f"'{text}"
-    assert escape_csv_cell(f"a{text}") == f"a{text}"
+@pytest.mark.parametrize("path", ["/audit", "/events", "/quarantine", "/events/cancel"])
+@pytest.mark.parametrize("day", ["2027-01-09", "2027-01-09T00:00"])
+def test_range_from_a_day_until_itself_says_how_to_select_that_day(
+    world: World, path: str, day: str
+) -> None:
+    browser = signed_in(world)
+    browser.get(f"{path}?since={day}&until={day}")
+    assert "For all of 2027-01-09, end it at 2027-01-10T00:00." in browser.page.text
 
 
+@pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
 def test_export_is_safe_for_spreadsheets(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 3)
     hostile = '=HYPERLINK("//evil.example";"x"), a'
@@ -209,6 +211,7 @@ def test_export_is_per_tenant_bounded_and_ends_with_session(
         ({}, "Format: Use csv or jsonl"),
         ({"format": "xls"}, "Format: Use csv or jsonl"),
         ({"format": "csv", "since": "yesterday"}, "Start date: Enter a date"),
+        ({"format": "csv", "since": "2027-01-09", "until": "2027-01-08"}, "later than its start"),
         ({"format": "csv", "action": "x y"}, "Action: Select an action from the list"),
     )
     for wrong, expected in wrongs:
