@@ -24,6 +24,7 @@ from blueprints.console.common.responses import (
 )
 from restante.audit.entries import Action
 from restante.inbox.reading.event_filter import LIST_FILTERS, EventFilter
+from restante.lifecycle import Status
 from restante.members.sessions import resume_session
 from restante.permissions.roles import Permission, role_allows
 from restante.reporting.search.event_rows import COLUMNS, list_event_rows
@@ -36,6 +37,8 @@ _COLUMNS = (*COLUMNS, "result")
 _AUDITED_VALUES = ("recipient", "sender", "project", "type", "status", "since", "until")
 """The other filters can hold personal data, and the audit log is never erased."""
 _MAX_PAUSE_SECONDS = 0.1
+_MAX_REMEMBERED = 100_000
+"""The number of scheduled events that are not exported again if they become due meanwhile."""
 _STOPPED = "This export is incomplete, because your session or your access has ended."
 
 
@@ -63,30 +66,46 @@ def _stream_csv(filters: EventFilter) -> Iterator[str]:
     admin, database = current_user.admin, app_state().database
     cookie = read_cookie(SESSION_COOKIE)
 
-    def read(session: Session, token: str | None) -> Page[dict[str, Any]] | None:
+    def read(session: Session, part: EventFilter, token: str | None) -> Page[dict[str, Any]] | None:
         login = resume_session(session, cookie, extend=False)
         if login is None or not role_allows(login.member.role, Permission.EVENTS_READ):
             return None
         reader = replace(admin, role=login.member.role)
-        return list_event_rows(session, reader, filters, token=token, with_results=True)
+        return list_event_rows(session, reader, part, token=token, with_results=True)
 
-    def iter_parts() -> Iterator[str]:
+    def iter_text() -> Iterator[str]:
         yield format_csv_header(_COLUMNS)
-        token = None
-        while True:
-            started_at = time.thread_time()
-            if (page := database.read(partial(read, token=token))) is None:
-                yield format_csv_row([_STOPPED])
-                return
-            text = "".join(map(_format_row, page.items))
-            duration = time.thread_time() - started_at
-            yield text
-            if (token := page.next_token) is None:
-                return
-            # A claim needs several turns of the event loop, so a brief pause would slow agents down.
-            time.sleep(min(duration, _MAX_PAUSE_SECONDS))
+        due_soonest: set[str] = set()
+        for part in _split_filter(filters):
+            token = None
+            while True:
+                started_at = time.thread_time()
+                if (page := database.read(partial(read, part=part, token=token))) is None:
+                    yield format_csv_row([_STOPPED])
+                    return
+                rows = [row for row in page.items if row["event_id"] not in due_soonest]
+                if part.status is Status.SCHEDULED and len(due_soonest) < _MAX_REMEMBERED:
+                    due_soonest.update(row["event_id"] for row in rows)
+                text = "".join(map(_format_row, rows))
+                duration = time.thread_time() - started_at
+                yield text
+                if (token := page.next_token) is None:
+                    break
+                # A claim needs several turns of the event loop, so a brief pause would slow agents down.
+                time.sleep(min(duration, _MAX_PAUSE_SECONDS))
 
-    return iter_parts()
+    return iter_text()
+
+
+def _split_filter(filters: EventFilter) -> list[EventFilter]:
+    """Return the filters of the lists that together have every match.
+
+    Scheduled events have their own list. It comes first, so that an event that becomes due
+    meanwhile is not missed.
+    """
+    if filters.status is None and filters.includes_scheduled:
+        return [replace(filters, status=Status.SCHEDULED), filters]
+    return [filters]
 
 
 def _format_row(row: dict[str, Any]) -> str:

@@ -74,6 +74,7 @@ class ListedEvent:
     """An event in a list. A scheduled event has no sequence number. Times are in UTC.
 
     Attributes:
+        forgiven_attempts: The failed attempts that no longer count, because of a step or an answer.
         created_at: The timestamp in the envelope, as text.
         retry_at: The end of the retry delay, if the event is waiting for it.
     """
@@ -89,6 +90,7 @@ class ListedEvent:
     ordering_key: str | None
     correlation_id: str | None
     attempts: int
+    forgiven_attempts: int
     max_attempts: int
     generation: int
     consumer: str | None
@@ -383,6 +385,7 @@ def _build_event(row: ListedRow, now: datetime, timing: EventTiming | None = Non
         ordering_key=envelope["ordering_key"],
         correlation_id=envelope["correlation_id"],
         attempts=row.attempts,
+        forgiven_attempts=row.forgiven_attempts,
         max_attempts=row.attempt_limit,
         generation=row.claim_generation,
         consumer=row.consumer if is_claimed else None,

@@ -17,7 +17,6 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
 from restante.accounts.tenants import load_redacted_paths
-from restante.ids import Prefix, encode_id
 from restante.inbox.events.failures import load_last_failures
 from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.inbox.reading.event_filter import EventFilter
@@ -38,7 +37,7 @@ COLUMNS = (
     *("correlation_id", "created_at", "available_at", "finished_at", "waited_seconds"),
     *("ran_seconds", "attempts", "error_code", "error_message", *RUN_COLUMNS),
 )
-"""The keys of a row, in order."""
+"""The keys of a row, in order. The attempts and the error also cover what a later step forgave."""
 
 
 def list_event_rows(
@@ -60,12 +59,12 @@ def list_event_rows(
     events = page.items
     labels = load_labels(session, admin, [event.event_id for event in events])
     names = display_names(session, admin.tenant_id, list({event.recipient_id for event in events}))
-    quarantined = [event.key.id for event in events if event.status is Status.QUARANTINED]
-    for event_id, failure in (
-        load_last_failures(session, quarantined) if quarantined else {}
-    ).items():
-        labels[encode_id(Prefix.EVENT, event_id)].error = failure.error
-    rows = [_build_row(event, labels[event.event_id], names) for event in events]
+    failures = load_last_failures(session, [event.key.id for event in events]) if events else {}
+    errors = {event_id: failure.error for event_id, failure in failures.items()}
+    rows = [
+        _build_row(event, labels[event.event_id], errors.get(event.key.id) or {}, names)
+        for event in events
+    ]
     if with_results:
         results = {} if load_redacted_paths(session, admin) else _load_results(session, events)
         for event, row in zip(events, rows, strict=True):
@@ -73,8 +72,10 @@ def list_event_rows(
     return Page(rows, page.next_token)
 
 
-def _build_row(event: ListedEvent, label: EventLabel, names: Mapping[str, str]) -> dict[str, Any]:
-    run, error, timing = label.run.report if label.run else {}, label.error or {}, event.timing
+def _build_row(
+    event: ListedEvent, label: EventLabel, error: Mapping[str, Any], names: Mapping[str, str]
+) -> dict[str, Any]:
+    run, timing = label.run.report if label.run else {}, event.timing
     return {
         "event_id": event.event_id,
         "title": label.title,
@@ -90,7 +91,7 @@ def _build_row(event: ListedEvent, label: EventLabel, names: Mapping[str, str]) 
         "finished_at": format_timestamp(event.finished_at),
         "waited_seconds": _to_seconds(timing.waited if timing else None),
         "ran_seconds": _to_seconds(timing.ran if timing else None),
-        "attempts": event.attempts,
+        "attempts": event.attempts + event.forgiven_attempts,
         "error_code": error.get("code"),
         "error_message": error.get("message"),
         **{name: run.get(name) for name in RUN_COLUMNS},

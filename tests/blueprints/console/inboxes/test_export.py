@@ -13,6 +13,7 @@ from restante.reporting.search import event_rows
 from restante.storage import search_steps
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.console.support.payloads import set_redacted_paths
+from tests.blueprints.support.asks import run_timers
 from tests.blueprints.support.events import settle
 from tests.blueprints.support.past_jobs import Jobs
 from tests.support.world import Caller, World
@@ -27,6 +28,7 @@ def parse(response: TestResponse) -> list[dict[str, str]]:
     return list(csv.DictReader(io.StringIO(response.text[1:])))
 
 
+@pytest.mark.all_databases
 @pytest.mark.usefixtures("database")
 def test_row_has_the_title_result_and_cost_as_text(world: World) -> None:
     jobs = Jobs.create(world)
@@ -51,6 +53,7 @@ def test_row_has_the_title_result_and_cost_as_text(world: World) -> None:
     assert (entry.action, entry.reason) == ("event.export", "Filtered by recipient writer")
 
 
+@pytest.mark.all_databases
 @pytest.mark.usefixtures("database")
 def test_export_streams_each_match_once_without_an_open_transaction(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
@@ -69,6 +72,53 @@ def test_export_streams_each_match_once_without_an_open_transaction(
     assert [row[0] for row in csv.reader(io.StringIO(text))][1:] == wanted[::-1]
 
 
+@pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
+def test_export_has_the_scheduled_events_that_match(world: World, alice: Caller) -> None:
+    alice.publish(alice, type="a", delay_seconds=600)
+    browser = signed_in(world)
+    browser.get("/events")
+    assert "Export CSV" in browser.page.buttons()
+    alice.publish(alice, type="b", delay_seconds=600)
+    alice.publish(alice, type="a")
+    for query, statuses in {
+        "": ["scheduled", "scheduled", "pending"],
+        "?type=a&recipient=alice": ["scheduled", "pending"],
+        "?status=scheduled": ["scheduled", "scheduled"],
+        "?status=pending": ["pending"],
+        "?since=1h": ["pending"],
+    }.items():
+        assert [row["status"] for row in parse(export(browser, query))] == statuses, query
+
+
+def test_event_that_becomes_due_during_the_export_is_in_it_once(
+    world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_rows, "PAGE_SIZE", 1)
+    ids = [alice.publish(alice, delay_seconds=delay)[0]["event_id"] for delay in (5, 6, 7)]
+    parts = export(signed_in(world)).iter_encoded()
+    text = next(parts) + next(parts)
+    run_timers(world, 10)
+    assert len(alice.claim(limit=3)) == 3
+    text += b"".join(parts)
+    assert [text.decode().count(event_id) for event_id in ids] == [1, 1, 1]
+
+
+@pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
+def test_row_has_the_failure_before_a_later_step_and_a_negative_result(world: World) -> None:
+    jobs = Jobs.create(world)
+    jobs.start()
+    error = {"code": "E_BUSY", "message": "Try later"}
+    settle(jobs.writer, jobs.claimed, "release", error=error, delay_seconds=0)
+    jobs.claim()
+    jobs.step("send")
+    jobs.finish(result=-5)
+    (row,) = parse(export(jobs.person.browser))
+    assert (row["status"], row["attempts"], row["result"]) == ("completed", "2", "-5")
+    assert (row["error_code"], row["error_message"]) == ("E_BUSY", "Try later")
+
+
 def test_export_says_that_it_stopped_after_a_sign_out(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,7 +127,8 @@ def test_export_says_that_it_stopped_after_a_sign_out(
         alice.publish(alice)
     browser = signed_in(world)
     parts = export(browser).iter_encoded()
-    next(parts), next(parts)
+    while b"evt_" not in next(parts):
+        pass
     browser.post("/sign-out", {"csrf": browser.token()})
     (last,) = parts
     assert b"incomplete" in last
