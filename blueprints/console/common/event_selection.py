@@ -39,6 +39,8 @@ FILTER_LABELS = {
     "since": "Since",
     "until": "Until",
 }
+FREE_TEXT_FILTERS = ("type", "correlation_id", "ordering_key", "code")
+"""An event's own value can start or end with a space, so these are trimmed only when they are typed."""
 MAX_SELECTED_EVENTS = 100
 SELECTION_FIELDS = ("event", "selected", "all", "counted")
 """The fields that select events for a bulk action, besides the filters.
@@ -100,16 +102,19 @@ class EventSelection:
         return replace(self, filter=nothing, errors={**self.errors, **errors})
 
 
-def without_blanks(args: MultiDict[str, str]) -> MultiDict[str, str]:
-    """Return the fields of a filter form that the member has filled in."""
-    return MultiDict([(name, text) for name, text in args.items(multi=True) if text])
+def trim_filters(args: MultiDict[str, str], exact: Collection[str]) -> MultiDict[str, str]:
+    """Return the filled-in fields of a filter form. All but `exact` lose the spaces around them."""
+    fields = (
+        (name, text if name in exact else text.strip()) for name, text in args.items(multi=True)
+    )
+    return MultiDict([(name, text) for name, text in fields if text])
 
 
 def read_list_selection(
     session: Session, allowed: FilterSet, args: MultiDict[str, str]
 ) -> EventSelection:
     """Read the filters of a list. An unknown one is an error, because actions apply to the list."""
-    return _read_filters(session, allowed, without_blanks(args), _LIST_FIELDS)
+    return _read_filters(session, allowed, trim_filters(args, FREE_TEXT_FILTERS), _LIST_FIELDS)
 
 
 def read_bulk_selection(

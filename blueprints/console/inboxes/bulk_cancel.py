@@ -21,9 +21,11 @@ from blueprints.console.common import (
 )
 from blueprints.console.common.drafts import DRAFT_FIELD, QUERY_FIELD
 from blueprints.console.common.event_selection import (
+    FILTER_LABELS,
+    FREE_TEXT_FILTERS,
     EventSelection,
     read_bulk_selection,
-    without_blanks,
+    trim_filters,
 )
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.shown import SHOWN_FIELD, list_differences
@@ -117,7 +119,7 @@ def start() -> Response:
 
 def _read_selection(args: MultiDict[str, str]) -> EventSelection:
     """Read the selection. Raise InvalidInput for an error that the filter form cannot correct."""
-    fields = without_blanks(args) if _EDITED_FIELD in args else args
+    fields = trim_filters(args, _list_unedited(args)) if _EDITED_FIELD in args else args
     own_fields = (_EDITED_FIELD, _PREVIEW_FIELD, _COUNTED_FIELD, SHOWN_FIELD)
     selection = run_transaction(
         lambda session: read_bulk_selection(session, CANCEL_FILTERS, fields, own_fields)
@@ -129,6 +131,13 @@ def _read_selection(args: MultiDict[str, str]) -> EventSelection:
         detail = f"{forms.join_errors(selection.errors)} Nothing was changed."
         raise forms.InvalidInput(detail, back_url=url_for("console.events.index"))
     return selection
+
+
+def _list_unedited(args: MultiDict[str, str]) -> list[str]:
+    """Return the free-text filters that still have the value of the last dry run."""
+    values = {FILTER_LABELS[name]: args.get(name, "") for name in FREE_TEXT_FILTERS}
+    edited = {difference.label for difference in list_differences(values)}
+    return [name for name in FREE_TEXT_FILTERS if FILTER_LABELS[name] not in edited]
 
 
 def _select_events(selection: EventSelection) -> BulkSelection:

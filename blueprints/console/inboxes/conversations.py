@@ -53,6 +53,8 @@ def show(session: Session) -> ResponseReturnValue:
         start=decode_id(Prefix.EVENT, start or ""),
         shows_contents=opened is not None,
     )
+    if conversation is None and correlation_id != correlation_id.strip():
+        return redirect(url_for(".show", correlation_id=correlation_id.strip()), 303)
     if conversation is None:
         html = render_template(
             "console/inboxes/conversation_lookup.html",

@@ -29,6 +29,8 @@ def status_of(agent: Caller, event: dict[str, Any]) -> str:
     return str(agent.get(f"events/{event['event_id']}").json["status"])
 
 
+@pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
 def test_only_selected_events_of_the_tenant_are_cancelled(
     world: World, alice: Caller, bob: Caller
 ) -> None:
@@ -58,6 +60,8 @@ def test_only_selected_events_of_the_tenant_are_cancelled(
         ("since=1h&status=pending", [1]),
     ],
 )
+@pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
 def test_job_cancels_exactly_the_events_of_the_dry_run(
     world: World, alice: Caller, bob: Caller, query: str, cancelled: list[int]
 ) -> None:
@@ -124,6 +128,8 @@ def test_selected_agents_are_paused_and_resumed(world: World, alice: Caller, bob
     assert len(alice.claim()) == 1
 
 
+@pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
 def test_export_applies_the_project_filter_and_escapes_formulas(world: World) -> None:
     world.tenant("shop", "billing", "support")
     for name, project in (("=cmd()", "billing"), ("everywhere", "*"), ("helpdesk", "support")):
@@ -161,6 +167,36 @@ def test_event_list_cancels_only_what_it_shows(world: World, alice: Caller, bob:
     assert statuses == ["cancelled", "scheduled", "pending"]
     browser.post("/events/payloads", {"csrf": browser.token(), "text": "{"}, follow_redirects=True)
     assert "Cancel all" not in browser.page.text
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        {"type": "late "},
+        {"recipient": " alice", "sender": "bob\N{NO-BREAK SPACE}", "project": " "},
+        {"correlation_id": "c ", "ordering_key": " k", "since": " 1h "},
+    ],
+)
+def test_typed_filter_is_trimmed(
+    world: World, alice: Caller, bob: Caller, typed: dict[str, str]
+) -> None:
+    (event,) = bob.publish(alice, type="late", correlation_id="c", ordering_key="k")
+    (other,) = alice.publish(bob)
+    browser = signed_in(world)
+    browser.get("/events/cancel")
+    browser.send("/events/cancel", preview="yes", **typed)
+    start_cancel(browser)
+    assert (status_of(bob, event), status_of(alice, other)) == ("cancelled", "pending")
+
+
+def test_lists_and_the_conversation_lookup_ignore_stray_spaces(world: World, bob: Caller) -> None:
+    (event,) = bob.publish(bob, type="late", correlation_id="c")
+    browser = signed_in(world)
+    for url in (
+        "/events?project=main+&recipient=+bob&since=1h+",
+        "/conversations?correlation_id=c+",
+    ):
+        assert event["event_id"] in browser.get(url, follow_redirects=True).text
 
 
 def test_dry_run_counts_the_inboxes_that_it_does_not_list(world: World, bob: Caller) -> None:
