@@ -13,7 +13,7 @@ from tests.blueprints.support.administration import audited, run_bulk_jobs
 from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.all_databases, pytest.mark.usefixtures("database")]
 
 
 PATH = "admin/events/cancel"

@@ -81,6 +81,7 @@ def test_total_covers_every_event_and_outlives_them(world: World, bob: Caller) -
     assert read_usage(world) == {"bob": expected, "Total reported": expected}
 
 
+@pytest.mark.all_databases
 def test_each_report_of_a_long_job_counts_once(world: World, alice: Caller, bob: Caller) -> None:
     before, admin = read_counters(world), world.service("acme", "admin", ALL_TENANT)
     bob.publish(alice, backoff=NO_BACKOFF)
@@ -140,6 +141,7 @@ def test_final_report_corrects_an_estimate(world: World, bob: Caller) -> None:
     assert read_counters(world)[1] - before[1] == 5_000  # A counter never falls.
 
 
+@pytest.mark.all_databases
 def test_period_project_and_tenant_limit_the_figures(world: World) -> None:
     world.tenant("shop", "main", "mail")
     world.tenant("rival", "main")
@@ -171,6 +173,7 @@ def test_period_project_and_tenant_limit_the_figures(world: World) -> None:
         ),
     ],
 )
+@pytest.mark.all_databases
 def test_unusual_amounts(
     world: World, bob: Caller, run: dict[str, float], expected: list[str]
 ) -> None:
@@ -180,6 +183,7 @@ def test_unusual_amounts(
     assert read_usage(world)["Total reported"] == expected
 
 
+@pytest.mark.all_databases
 def test_total_includes_the_agents_that_are_not_listed(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
