@@ -25,6 +25,7 @@ from restante.accounts.grants import add_grants
 from restante.accounts.services import create_service
 from restante.permissions.scopes import parse_scopes
 from restante_agent.callbacks import Receiver
+from tests.support.approvals import build_approval
 from tests.support.ports import free_port
 from tests.support.tls_endpoint import TLSEndpoint
 
@@ -71,10 +72,12 @@ class CallbackPeer(RestantePeer):
         return str(orjson.loads(self._request("POST", CALLBACKS_PATH, token, body))["callback_id"])
 
     def approve(self, *callback_ids: str) -> None:
-        approver, body = self._approver, {"reason": "It is the benchmark's receiver."}
+        approver = self._approver
         token = self.app.fetch_token(approver.public_id, approver.client_secret, APPROVER_SCOPES)
         for callback_id in callback_ids:
-            self._request("POST", f"/api/v1/admin/callbacks/{callback_id}/approve", token, body)
+            path = f"/api/v1/admin/callbacks/{callback_id}"
+            body = build_approval(orjson.loads(self._request("GET", path, token)))
+            self._request("POST", f"{path}/approve", token, body)
 
     def _run_worker(self, agent: Agent, handle: Handler) -> None:
         config = uvicorn.Config(

@@ -57,11 +57,9 @@ class ExpectedCallback(RequestModel):
 class CallbackApprovalRequest(CallbackDecisionRequest):
     """The reason for activating a callback, and the state that the caller has reviewed."""
 
-    expected: ExpectedCallback | None = Field(
-        default=None,
+    expected: ExpectedCallback = Field(
         description="The `url`, `mode` and `projects` that you reviewed. If the agent has changed "
-        "one of them since, the request fails with 409. Without this field, the request covers "
-        "the values that the callback has when it arrives.",
+        "one of them since, the request fails with 409."
     )
 
 
@@ -126,10 +124,9 @@ def _activate(
     step: callbacks.CallbackTransition,
     body: CallbackApprovalRequest,
 ) -> TenantCallback:
-    terms = None
-    if (expected := body.expected) is not None:
-        projects = None if expected.projects is None else frozenset(expected.projects)
-        terms = ApprovalTerms(expected.url, CallbackMode(expected.mode), projects)
+    expected = body.expected
+    projects = None if expected.projects is None else frozenset(expected.projects)
+    terms = ApprovalTerms(expected.url, CallbackMode(expected.mode), projects)
     callback = app_state().challenger.activate(
         call.admin, callback_id, step, reason=body.reason, expected=terms
     )
@@ -141,15 +138,20 @@ def _decision_endpoint(
     summary: str,
     description: str,
     *problems: type[CallbackRefused | ChallengeFailed],
-    **example_fields: Any,
+    status: str,
 ) -> Endpoint:
+    example: dict[str, Any] = {"reason": "Agreed with the owner of hooks.example.com."}
+    if status == "active":
+        example["expected"] = {
+            name: ADMIN_CALLBACK_EXAMPLE[name] for name in ExpectedCallback.model_fields
+        }
     return router.post(
         rule,
         access=any_permission(Permission.CALLBACKS_WRITE),
         summary=summary,
         description=f"{description} You can safely retry this request.",
-        examples={"basic": {"reason": "Agreed with the owner of hooks.example.com."}},
-        response_examples={"updated": {**ADMIN_CALLBACK_EXAMPLE, **example_fields}},
+        examples={"basic": example},
+        response_examples={"updated": {**ADMIN_CALLBACK_EXAMPLE, "status": status}},
         problems=(*problems, CallbackConflict),
     )
 

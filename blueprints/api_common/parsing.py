@@ -75,10 +75,12 @@ _MESSAGE_BY_ERROR_TYPE = {
     "bool_parsing": "must be true or false",
     "string_unicode": "must be a valid Unicode string",
 }
-_MISSING_GENERATION = (
-    'is required. Send a JSON body such as {"claim_generation": 1}, with the value that the claim '
-    "returned for this event."
-)
+_MESSAGE_BY_MISSING_FIELD: dict[tuple[int | str, ...], str] = {
+    ("claim_generation",): 'is required. Send a JSON body such as {"claim_generation": 1}, with '
+    "the value that the claim returned for this event.",
+    ("expected",): "is required. Get the callback, review its url, mode and projects, and send "
+    "those three fields as this object.",
+}
 _UNKNOWN_PARAMETER = "is not a known query parameter. Check its spelling or remove it."
 
 _ETAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
@@ -337,8 +339,8 @@ def _format_message(field_error: ErrorDetails, *, is_query: bool) -> str:
     """Word an error so that it reads as a sentence after the field's name."""
     if is_query and field_error["type"] == "extra_forbidden":
         return _UNKNOWN_PARAMETER
-    if field_error["type"] == "missing" and field_error["loc"] == ("claim_generation",):
-        return _MISSING_GENERATION
+    if field_error["type"] == "missing" and field_error["loc"] in _MESSAGE_BY_MISSING_FIELD:
+        return _MESSAGE_BY_MISSING_FIELD[field_error["loc"]]
     if message := _MESSAGE_BY_ERROR_TYPE.get(field_error["type"]):
         return message
     if message := _MESSAGE_BY_PATTERN.get(field_error.get("ctx", {}).get("pattern", "")):

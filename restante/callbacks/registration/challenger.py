@@ -265,19 +265,17 @@ class Challenger:
         transition: CallbackTransition,
         *,
         reason: str,
-        expected: approval.ApprovalTerms | None = None,
+        expected: approval.ApprovalTerms,
     ) -> Callback:
         """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`.
 
         A suspended callback is challenged first. If that fails, it becomes active but paused.
-        Without `expected`, the decision covers the terms that the callback has when it starts.
         """
         approval.check_reason(reason)
         hook, needs_change = self.database.run(
             lambda s: approval.check_decision(s, admin, public_id, transition)
         )
-        terms = expected or approval.ApprovalTerms.of(hook)
-        terms.check(hook)
+        expected.check(hook)
         if needs_change:
             self.check_url(hook.tenant_id, hook.url)
         if needs_change and transition is CallbackTransition.RESUME:
@@ -285,7 +283,7 @@ class Challenger:
                 self.rechallenge_as_admin(admin, public_id)
         return self.database.run(
             lambda s: approval.apply_decision(
-                s, admin, public_id, transition, reason=reason, terms=terms
+                s, admin, public_id, transition, reason=reason, terms=expected
             )
         )
 

@@ -15,6 +15,7 @@ from tests.blueprints.support.callbacks import (
     right,
 )
 from tests.blueprints.support.problems import pointers, problem
+from tests.support.approvals import build_approval
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
@@ -77,10 +78,27 @@ def test_reason_allows_newlines_but_no_control_characters(
     fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
     path = f"admin/callbacks/{registered(callback_agent)}"
+    body = build_approval(admin.get(path).json)
     for reason in ("a\0b", "a\x1bb", "a\x80b", " "):
-        assert pointers(admin.post(f"{path}/approve", {"reason": reason})) == ["/reason"]
+        assert pointers(admin.post(f"{path}/approve", body | {"reason": reason})) == ["/reason"]
     assert admin.get(path).json["status"] == "pending_approval"
-    assert admin.post(f"{path}/approve", {"reason": "one\r\n\ttwo"}).json["status"] == "active"
+    approved = admin.post(f"{path}/approve", body | {"reason": "one\r\n\ttwo"})
+    assert approved.json["status"] == "active"
+
+
+def test_approving_and_resuming_require_the_reviewed_values(
+    fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
+) -> None:
+    callback_id = registered(callback_agent)
+    path = f"admin/callbacks/{callback_id}"
+    for step, status in (("approve", "pending_approval"), ("resume", "suspended")):
+        omitted = admin.post(f"{path}/{step}", {"reason": "agreed"})
+        null = admin.post(f"{path}/{step}", {"reason": "agreed", "expected": None})
+        assert pointers(omitted) == pointers(null) == ["/expected"]
+        assert "url, mode and projects" in omitted.json["errors"][0]["detail"]
+        assert admin.get(path).json["status"] == status
+        assert decided(admin, callback_id, step).json["status"] == "active"
+        decided(admin, callback_id, "suspend")
 
 
 def test_approval_requires_a_passed_challenge(

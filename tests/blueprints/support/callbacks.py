@@ -23,12 +23,14 @@ from restante.models.auth import KeyPurpose
 from restante.notifications.hub import Hub
 from restante.storage.transaction import Database
 from tests.restante.egress.canned import PUBLIC, FakeResolver
+from tests.support.approvals import build_approval
 from tests.support.clock import FakeClock
 from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World
 
 SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg="
 URL = "https://hooks.example.com/restante"
+DEFAULT_TERMS = {"url": URL, "mode": "deliver", "projects": None}
 Answering = Callable[[dict[str, Any]], bytes]
 
 
@@ -163,8 +165,12 @@ def registered(agent: Caller, **overrides: Any) -> str:
 
 
 def decided(admin: Caller, callback_id: str, step: str) -> Any:
-    """Apply an admin action to a callback and return the response."""
-    return admin.post(f"admin/callbacks/{callback_id}/{step}", {"reason": "agreed"})
+    """Apply an admin action to a callback as it is now, and return the response."""
+    path, body = f"admin/callbacks/{callback_id}", {"reason": "agreed"}
+    if step in ("approve", "resume"):
+        read = admin.get(path)
+        body = build_approval(read.json if read.status_code == 200 else DEFAULT_TERMS)
+    return admin.post(f"{path}/{step}", body)
 
 
 def make_dispatcher(database: Database, egress: Egress, hub: Hub | None = None) -> Dispatcher:

@@ -106,6 +106,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         source_id=source.json["source_id"],
         active=active,
         suspended=suspended,
+        callback_host=f"{name}.example.com",
         service_id=worker.id,
         agent_credential=credentials[0],
         service_credential=credentials[1],

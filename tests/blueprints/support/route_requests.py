@@ -13,6 +13,7 @@ from blueprints.api_common.auth import Access, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request
 from tests.blueprints.support.callbacks import SECRET
+from tests.support.approvals import build_approval
 from tests.support.world import Caller, unknown_id
 
 ALL_VERBS = [verb.value for verb in ScopeAction]
@@ -58,6 +59,7 @@ class Ids:
     suspended: str = field(default_factory=lambda: unknown_id("cb"))
     agent_credential: str = field(default_factory=lambda: unknown_id("key"))
     service_credential: str = field(default_factory=lambda: unknown_id("key"))
+    callback_host: str = "hooks.example.com"
     project: str = "main"
     slug: str = "main"
     key: str = "some/key"
@@ -95,6 +97,16 @@ class ValidRequest:
 def with_body(**members: Any) -> ValidRequest:
     """Return a request with a fixed body."""
     return ValidRequest(lambda _: dict(members))
+
+
+def approval_of(which: str, path: str) -> ValidRequest:
+    """Return a request that activates the callback with this field of `Ids` and this URL path."""
+    return ValidRequest(
+        lambda ids: build_approval(
+            {"url": f"https://{ids.callback_host}{path}", "mode": "notify", "projects": None}
+        ),
+        named={"callback_id": which},
+    )
 
 
 def settled(**members: Any) -> ValidRequest:
@@ -218,17 +230,12 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("GET", f"{ADMIN}/callbacks"): NO_BODY,
     ("GET", f"{ADMIN}/callbacks/<callback_id>"): NO_BODY,
     ("GET", f"{ADMIN}/callbacks/<callback_id>/attempts"): NO_BODY,
-    **{
-        ("POST", f"{ADMIN}/callbacks/<callback_id>/{step}"): ValidRequest(
-            lambda _: {"reason": "agreed"}, named={"callback_id": which}
-        )
-        for step, which in (
-            ("approve", "callback_id"),
-            ("reject", "callback_id"),
-            ("suspend", "active"),
-            ("resume", "suspended"),
-        )
-    },
+    ("POST", f"{ADMIN}/callbacks/<callback_id>/approve"): approval_of("callback_id", "/0"),
+    ("POST", f"{ADMIN}/callbacks/<callback_id>/resume"): approval_of("suspended", "/2"),
+    ("POST", f"{ADMIN}/callbacks/<callback_id>/reject"): with_body(reason="agreed"),
+    ("POST", f"{ADMIN}/callbacks/<callback_id>/suspend"): ValidRequest(
+        lambda _: {"reason": "agreed"}, named={"callback_id": "active"}
+    ),
     ("POST", f"{ADMIN}/events/<event_id>/republish"): ValidRequest(
         lambda _: {"reason": "again"}, named={"event_id": "expired"}
     ),

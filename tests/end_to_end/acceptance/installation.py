@@ -16,6 +16,7 @@ from restante_agent.callbacks.responses import Response
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.support.callbacks import SECRET
 from tests.sdk.python.logins import InvitedMember
+from tests.support.approvals import build_approval
 from tests.support.deployment import Deployment
 from tests.support.processes import Process
 from tests.support.serving import LiveServer, environment
@@ -48,9 +49,12 @@ class Installation:
         )
         self.deployment = Deployment(self.served, grants=verbs("*", "read", "claim", "callback"))
         self.tenant = self.deployment.tenant.public_id
-        self.callback_id = self.register_callback().json["callback_id"]
+        callback = self.register_callback().json
+        self.callback_id = callback["callback_id"]
         admin = self.deployment.add_service("tenant:callbacks:write")
-        admin.call_json("POST", f"admin/callbacks/{self.callback_id}/approve", reason="It is ours.")
+        admin.call_json(
+            "POST", f"admin/callbacks/{self.callback_id}/approve", **build_approval(callback)
+        )
         options = ("--name=forge", "--scheme=github", "--recipient=a", f"--tenant={self.tenant}")
         self.source = self.served.command.json("source", "create", *options)
         member = self.sign_in(self.served, EMAIL)

@@ -12,7 +12,7 @@ from werkzeug.serving import make_server
 
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
-from tests.blueprints.support.callbacks import SECRET
+from tests.blueprints.support.callbacks import SECRET, decided
 from tests.support.serving import Serve, copy_sqlite_template
 from tests.support.waiting import wait_until
 from tests.support.world import Caller
@@ -45,7 +45,7 @@ def test_ctrl_c_repeats_an_open_request_after_its_deadline_without_using_an_atte
         approver = Caller(served.client, admin["client_id"], admin["client_secret"]).signed_in(
             scope
         )
-        approver.post(f"admin/callbacks/{created.callback_id}/approve", {"reason": "It is ours."})
+        assert decided(approver, created.callback_id, "approve").status_code == 200
         wait_until(lambda: runs, "the demo's first event")
 
         os.killpg(served.process.pid, signal.SIGINT)

@@ -135,7 +135,7 @@ class Drill:
         url = f"https://localhost:{self.site.endpoint.port}/hook"
         with self.serve_callback():
             created = self.account.client().callbacks.create(url, SECRET)
-            self.site.administer("POST", f"callbacks/{created.callback_id}/approve", reason="Ours")
+            self.site.approve_callback(created.callback_id)
 
 
 def wait(condition: Callable[[], object], what: str) -> None:

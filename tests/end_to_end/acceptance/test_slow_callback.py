@@ -17,6 +17,7 @@ from werkzeug.serving import make_server
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
 from tests.blueprints.support.callbacks import SECRET
+from tests.support.approvals import build_approval
 from tests.support.deployment import Deployment
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
@@ -101,7 +102,7 @@ def test_handler_that_takes_45_seconds_runs_once(
         headers = {"Authorization": f"Basic {CREDENTIAL}"}
         created = agent.post("agents/me/callbacks", {**body, "headers": headers}).json
         approval = f"admin/callbacks/{created['callback_id']}/approve"
-        assert admin.post(approval, {"reason": "It is ours."}).json["status"] == "active"
+        assert admin.post(approval, build_approval(created)).json["status"] == "active"
 
         with Client(served.url, client_id=agent.id, client_secret=agent.secret) as client:
             event_ids = [client.publish("a", {}, type="task").event_id for _ in range(3)]

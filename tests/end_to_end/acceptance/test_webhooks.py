@@ -24,6 +24,7 @@ from tests.end_to_end.acceptance.verifiers import (
     tamper_with,
 )
 from tests.restante.egress.servers import TlsServer, serving
+from tests.support.approvals import build_approval
 from tests.support.deployment import Deployment
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import Serve
@@ -96,7 +97,7 @@ def test_deliveries_verify_with_third_party_libraries(
         assert shown["seen"]["address"] == "allowed"
         assert shown["seen"]["certificate_names"] == ["localhost"]
         approve = f"admin/callbacks/{callback['callback_id']}/approve"
-        assert admin.post(approve, {"reason": "ours"}).json["status"] == "active"
+        assert admin.post(approve, build_approval(shown)).json["status"] == "active"
 
         def delivered(text: str) -> ReceivedRequest:
             payload = {"type": "greeting", "text": text}

@@ -132,9 +132,7 @@ class Project:
             url = f"https://localhost:{platform.endpoint.port}/hook"
             callback_id = agent.callbacks.create(url, SECRET).callback_id
             try:
-                platform.administer(
-                    "POST", f"callbacks/{callback_id}/approve", reason="It is ours."
-                )
+                platform.approve_callback(callback_id)
                 for key, event_id in backlog.items():
                     check(key, event_id)
                 for key in "gh":

@@ -102,4 +102,4 @@ class CallbackServer(SdkServer):
         output = CliRunner().invoke(main, f"{command} {options}", env=variables).output
         callback_id = output.partition(f"approve it at {self.served.url}/callbacks/")[2].strip()
         assert callback_id, output
-        self.administer("POST", f"callbacks/{callback_id}/approve", reason="This is our receiver.")
+        self.approve_callback(callback_id)

@@ -29,7 +29,7 @@ from restante.models.members import LinkPurpose, Role
 from restante_agent import Delivery
 from restante_agent.callbacks import Receiver
 from tests.blueprints.console.support.html import parse
-from tests.blueprints.support.callbacks import SECRET
+from tests.blueprints.support.callbacks import SECRET, decided
 from tests.support.deployment import Deployment
 from tests.support.http_client import HttpClient
 from tests.support.listening import Listener
@@ -173,7 +173,7 @@ def check_callbacks(company: Company) -> None:
     assert (tries[0].status_code, tries[-1].status_code) == (422, 429)
     agents = company.agents[:CALLBACKS]
     for callback_id in run_together(company.register, agents):
-        company.admin.call_json("POST", f"admin/callbacks/{callback_id}/approve", reason="Ours.")
+        assert decided(company.admin, callback_id, "approve").status_code == 200
     took_long = update(Callback).values(last_duration_ms=30_000)
     company.served.database.run(lambda session: session.execute(took_long))
     sent = company.send_to_each(agents)

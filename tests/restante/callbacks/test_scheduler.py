@@ -13,6 +13,7 @@ from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import signed_request
 from restante.callbacks.delivery.capacity import Capacity
 from restante.callbacks.delivery.exchange import Exchange
+from restante.callbacks.registration.approval import ApprovalTerms
 from restante.callbacks.registration.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.callbacks.registration.rechallenge import challenge_due
 from restante.errors import Overloaded
@@ -86,7 +87,11 @@ def test_every_resume_sends_one_challenge(hooks: Hooks, inbox: AgentInbox) -> No
     for count in range(1, 13):
         hooks.decide(callback, CallbackTransition.SUSPEND)
         resumed = hooks.challenger.activate(
-            admin, callback.public_id, CallbackTransition.RESUME, reason="agreed"
+            admin,
+            callback.public_id,
+            CallbackTransition.RESUME,
+            reason="agreed",
+            expected=ApprovalTerms.of(callback),
         )
         assert (resumed.is_paused, len(hooks.receiver.requests)) == (False, count)
     assert challenge_due(hooks.challenger, limit=5) == 0

@@ -13,6 +13,7 @@ from restante_agent import AsyncClient, Client, StaleClaim
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
 from tests.sdk.python.command_line import AgentCommand, client_variables
+from tests.support.approvals import build_approval
 from tests.support.factories import enroll_tenant
 from tests.support.http_client import HttpClient
 from tests.support.processes import Process
@@ -86,9 +87,14 @@ class SdkServer:
 
     def administer(self, method: str, path: str, **body: Any) -> Any:
         """Send a request to the admin API, and return its JSON."""
-        request = Request(method=method, path=f"/api/v1/admin/{path}", body=body)
+        request = Request(method=method, path=f"/api/v1/admin/{path}", body=body or None)
         with self._administrator.client() as client:
             return client.perform(Call(request, parse_json_body))
+
+    def approve_callback(self, callback_id: str) -> None:
+        """Read a callback through the admin API, and approve it."""
+        path = f"callbacks/{callback_id}"
+        self.administer("POST", f"{path}/approve", **build_approval(self.administer("GET", path)))
 
     @cached_property
     def _administrator(self) -> Account:

@@ -27,6 +27,7 @@ from tests.end_to_end.acceptance.system import KillableServers, system
 from tests.restante.egress.servers import serving
 from tests.sdk.js.node_tests import environment
 from tests.sdk.python.command_line import client_variables
+from tests.support.approvals import build_approval
 from tests.support.factories import enroll_tenant
 from tests.support.http_client import bearer
 from tests.support.paths import ROOT
@@ -197,7 +198,7 @@ class Installation:
         url = f"https://{self.receiver.address}/{agent.id}"
         created = agent.call_json("POST", "agents/me/callbacks", url=url, secret=SECRET, mode=mode)
         self.admin.call_json(
-            "POST", f"admin/callbacks/{created['callback_id']}/approve", reason="ours"
+            "POST", f"admin/callbacks/{created['callback_id']}/approve", **build_approval(created)
         )
         return str(created["callback_id"])
 

@@ -28,6 +28,7 @@ from tests.end_to_end.acceptance.ssrf.listener import (
 )
 from tests.end_to_end.acceptance.ssrf.network import NAMESERVER, configure_namespace
 from tests.restante.egress.canned import PUBLIC
+from tests.support.approvals import build_approval
 from tests.support.vectors.ssrf import CASES
 from tests.support.waiting import wait_until
 
@@ -124,7 +125,7 @@ class HostileNetwork:
             assert status == 201, told
             ids[kind] = told["callback_id"]
             approved = self.deployment.post_as_admin(
-                f"admin/callbacks/{ids[kind]}/approve", {"reason": "ours"}
+                f"admin/callbacks/{ids[kind]}/approve", build_approval(told)
             )
             assert approved[0] == 200, approved
         before = len(self.everywhere.dialled)
