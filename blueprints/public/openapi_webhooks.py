@@ -112,7 +112,7 @@ def build_webhooks() -> dict[str, Any]:
         "challenge": {
             "summary": "Answer a challenge",
             "description": "The server sends a challenge at registration, every 72 hours and after "
-            "failed deliveries. Respond within 5 seconds. During a rotation, either secret passes.\n\n"
+            "failed deliveries. Respond within 5 seconds. Any valid secret passes.\n\n"
             "A challenge is not signed. **Reject a `challenge` that contains a dot**, because an "
             "attacker could use your response to forge a delivery.",
             "parameters": [],
@@ -150,7 +150,12 @@ def build_webhooks() -> dict[str, Any]:
 
 def _describe_delivery_responses() -> dict[str, Any]:
     return {
-        "2XX": _describe_outcomes("The event is acknowledged.", ack={"result": {"length": 5}}),
+        "2XX": _describe_outcomes(
+            "The event is acknowledged. The endpoint must first pass a challenge if the body is an "
+            "HTML page, or if a status other than 204 lacks a `Restante-Outcome` header although "
+            "the endpoint has sent one before.",
+            ack={"result": {"length": 5}},
+        ),
         "202": {
             "description": "The event stays claimed. Within 60 seconds, settle it or renew its "
             "lease through the API, with the body's `claim_generation`."
@@ -188,7 +193,7 @@ def _describe_body(model: type[BaseModel], example: dict[str, Any]) -> dict[str,
 
 def _describe_outcomes(description: str, **examples: Any) -> dict[str, Any]:
     header = {
-        "description": "The handler's outcome. Without this header, only the status counts.",
+        "description": "The handler's outcome. Without this header, the status decides.",
         "schema": {"type": "string", "enum": list(examples)},
     }
     return {

@@ -175,6 +175,8 @@ class Callback(Resource):
     """When a request last timed out, and the endpoint then failed a challenge."""
     last_duration_ms: Mapped[int | None]
     """The duration of the last delivery, successful or not."""
+    sends_outcome_header: Mapped[bool] = mapped_column(default=False, server_default="0")
+    """Whether the current URL has ever answered with the header `Restante-Outcome`."""
     suspended_at: Mapped[datetime | None]
     delivered_at: Mapped[datetime | None]
     notified_cursor: Mapped[int | None] = mapped_column(Number)

@@ -252,6 +252,11 @@ def explain_result(attempt: DeliveryAttempt) -> str:
             "A proxy or the receiver stopped waiting for the handler. Check that the proxy's timeout "
             "is as long as the callback's, and that the receiver's clock is correct."
         )
+    if 200 <= attempt.status < 300 and attempt.outcome is DeliveryOutcome.USES_NO_ATTEMPT:
+        return (
+            "This response did not complete the event, and used no attempt. Check that the URL "
+            "reaches the receiver, and not a page such as a maintenance notice."
+        )
     if 300 <= attempt.status < 400:
         return "Restante does not follow redirects. The agent must register the final URL."
     if attempt.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):

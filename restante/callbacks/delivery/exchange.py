@@ -13,6 +13,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 import orjson
+from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
@@ -92,6 +93,8 @@ class Exchange:
             self._save(session, hook)
             if is_gone:
                 _suspend(session, hook, now)
+        if self.lease.callback.sends_outcome_header and not (hook and hook.sends_outcome_header):
+            _remember_outcome_header(session, self.lease.callback)
         record_attempts(session, hook or self.lease.callback, finished, settled_ids, now)
         return step._replace(wait_seconds=min(step.wait_seconds, interval.total_seconds()))
 
@@ -178,6 +181,12 @@ def _build_delivery(session: Session, message: Message, agent: Principal, body: 
         settling.has_free_failure(session, event_id, fields["claim_generation"]),
     )
     return Request(replace(message, message_id=fields["event_id"], body=body), agent, event)
+
+
+def _remember_outcome_header(session: Session, hook: Callback) -> None:
+    """Store that an endpoint sends the header, even if the lease has ended, unless the URL is new."""
+    same_endpoint = update(Callback).filter_by(callback_id=hook.id, url=hook.url)
+    session.execute(same_endpoint.values(sends_outcome_header=True))
 
 
 def _suspend(session: Session, hook: Callback, now: datetime) -> None:

@@ -28,6 +28,7 @@ class Reply:
         retry_after_seconds: The delay that the endpoint requested.
         request_headers: The headers that were signed and sent, including the signatures.
         body: The first 4 KiB of the response.
+        has_outcome_header: Whether the response has the header `Restante-Outcome`, valid or not.
         reports_outage: Whether the response has the header `Restante-Outcome: outage`.
         reported: The outcome that the handler put in the response.
     """
@@ -39,6 +40,7 @@ class Reply:
     retry_after_seconds: float = 0
     request_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     body: bytes = field(default=b"", repr=False)
+    has_outcome_header: bool = False
     reports_outage: bool = False
     reported: HandlerOutcome | None = field(default=None, repr=False)
 

@@ -36,7 +36,11 @@ class Decision(NamedTuple):
 
 
 def decide(
-    reply: Reply, send_challenge: Callable[[], bool], *, has_free_failure: bool = True
+    reply: Reply,
+    send_challenge: Callable[[], bool],
+    *,
+    has_free_failure: bool = True,
+    expects_outcome_header: bool = False,
 ) -> Decision:
     """Decide on a request that carried an event.
 
@@ -44,13 +48,15 @@ def decide(
         send_challenge: Sends a challenge, and returns True if the endpoint passes.
         has_free_failure: False if a failed challenge has already excused a failure of this event.
             The endpoint has passed another one since, so the event itself may be stopping it.
+        expects_outcome_header: Whether the endpoint has sent `Restante-Outcome` before.
     """
     if reply.status == 410:
         return Decision(DeliveryOutcome.GONE, Effect.SUSPEND)
     answer = _read_answer(reply)
     if answer is USES_ATTEMPT and reply.is_timeout:  # The receiver has reported its own timeout.
         return Decision(answer, Effect.GO_ON if send_challenge() else Effect.PAUSE)
-    if answer and answer.is_success and reply.is_web_page and not send_challenge():
+    may_be_from_proxy = reply.is_web_page or (expects_outcome_header and _lacks_outcome(reply))
+    if answer and answer.is_success and may_be_from_proxy and not send_challenge():
         return Decision(USES_NO_ATTEMPT, Effect.PAUSE)
     if answer:
         return Decision(answer, Effect.GO_ON)
@@ -70,6 +76,11 @@ def decide_without_event(reply: Reply) -> Decision:
     """Decide on a notification or a test delivery, for which every failure is the endpoint's."""
     decision = decide(replace(reply, body=b""), send_challenge=lambda: False)
     return Decision(USES_NO_ATTEMPT, Effect.PAUSE) if decision.outcome is USES_ATTEMPT else decision
+
+
+def _lacks_outcome(reply: Reply) -> bool:
+    """Return whether a response has neither the header nor a status that only a handler sends."""
+    return not reply.has_outcome_header and reply.status not in (202, 204)
 
 
 def _read_answer(reply: Reply) -> DeliveryOutcome | None:

@@ -79,11 +79,17 @@ class Sender:
                 reply = self._post(lease, request, traceparent)
             except (_LeaseEnded, Overloaded, OutcomeUnknown):
                 return  # The lease could not be confirmed, so nothing was sent.
+            if reply.has_outcome_header:
+                # The lease's other requests see this at once, and its next exchange stores it.
+                lease.callback.sends_outcome_header = True
             if request.event is None:
                 decision = rules.decide_without_event(reply)
             else:
                 decision = rules.decide(
-                    reply, send_challenge, has_free_failure=request.event.has_free_failure
+                    reply,
+                    send_challenge,
+                    has_free_failure=request.event.has_free_failure,
+                    expects_outcome_header=lease.callback.sends_outcome_header,
                 )
             request.ending = self.build_ending(request, reply, decision)
 

@@ -92,6 +92,7 @@ def send_signed(
         retry_after_seconds=parse_retry_after(response.headers.get("retry-after", ""), answered_at),
         request_headers=headers,
         body=text.encode()[:KEPT_BODY_BYTES],
+        has_outcome_header=OUTCOME_HEADER in response.headers,
         reports_outage=response.headers.get(OUTCOME_HEADER) == "outage",
         reported=reported,
     )

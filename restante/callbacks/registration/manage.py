@@ -357,6 +357,8 @@ def _configure(
         secrets.set_headers(hook, config.headers)
     elif hook.url != config.target.url:
         secrets.set_headers(hook, {})  # The new endpoint must not get the old one's credentials.
+    if hook.url != config.target.url:
+        hook.sends_outcome_header = False
     hook.url, hook.mode, hook.projects = config.target.url, config.mode, config.projects
     hook.max_in_flight = config.max_in_flight or hook.max_in_flight or DEFAULT_IN_FLIGHT
     hook.timeout_seconds = config.timeout_seconds or hook.timeout_seconds or DEFAULT_TIMEOUT_SECONDS

@@ -72,6 +72,7 @@ CHECKSUMS = {
     "0034": {"sqlite": "d546ebd6047290f9", "mysql": "c74c6c9f8eed21dd"},
     "0035": {"sqlite": "4f53cda18c2baa0c", "mysql": "4f53cda18c2baa0c"},
     "0036": {"sqlite": "df65d7f9e8c90b42", "mysql": "5321904de30189dc"},
+    "0037": {"sqlite": "47941a6e7c342b12", "mysql": "df924f37f98e6161"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)
