@@ -358,9 +358,9 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
 @router.post(
     "/callbacks/<callback_id>/secret",
     summary="Rotate a callback's secret",
-    description="Replaces the secret. For the next 24 hours, deliveries are signed with both the "
-    "old and the new secret. Either one passes a challenge. This endpoint does not accept "
-    "an `Idempotency-Key`, because the request contains a secret.",
+    description="Replaces the secret. Up to five replaced secrets stay valid, each for 24 hours. "
+    "Deliveries are signed with every valid secret, and each one passes a challenge. This endpoint "
+    "does not accept an `Idempotency-Key`, because the request contains a secret.",
     examples={"basic": {"secret": "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwXR5Cd5rDEPk="}},
     response_examples={
         "updated": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}

@@ -1,6 +1,6 @@
 """Validate, store and rotate the secrets with which callbacks are signed.
 
-Secrets are stored encrypted. After a rotation, the previous secret stays valid for 24 hours.
+Secrets are stored encrypted. A secret that is replaced stays valid for 24 hours.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import hmac
 import secrets as randomness
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from hashlib import sha256
 
 import orjson
@@ -23,8 +23,10 @@ from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id, parse_id
 from restante.models.callbacks import Callback, CallbackSecret
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
+from restante.storage.rotation import retire_current_secret
 from restante.storage.statements import CompiledStatement
 
 PREFIX = "whsec_"
@@ -76,8 +78,6 @@ def _invalid_secret(detail: str) -> ValidationFailed:
 
 
 ENCRYPTION_PURPOSE = "callback-secrets"
-ROTATION_OVERLAP = timedelta(hours=24)
-"""How long the previous secret keeps signing after a rotation."""
 
 
 class CallbackSecrets:
@@ -87,20 +87,15 @@ class CallbackSecrets:
         self._encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
 
     def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
-        """Store a new secret. The previous one signs for another day, and older ones are deleted."""
+        """Store a new secret. The current one signs for another day. The callback must be locked."""
         live = self.load_readable(session, callback_id, now)
         if contains_secret(live[:1], secret):
             return  # A repeated rotation must not end the overlap.
         if not live:
             delete_secrets(session, callback_id)
-        secret_id = new_id()
         of_callback = CallbackSecret.callback_id == callback_id
-        session.execute(
-            delete(CallbackSecret).where(of_callback, CallbackSecret.signs_until.is_not(None))
-        )
-        session.execute(
-            update(CallbackSecret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
-        )
+        retire_current_secret(session, CallbackSecret, of_callback, now)
+        secret_id = new_id()
         encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
         session.add(
             CallbackSecret(
@@ -138,6 +133,13 @@ class CallbackSecrets:
         return dict(orjson.loads(self._encryptor.decrypt(hook.headers_encrypted, hook.public_id)))
 
 
+def list_old_secret_expiries(session: Session, callback_id: bytes, now: datetime) -> list[datetime]:
+    """Return when the replaced secrets of a callback stop signing, soonest first."""
+    end = CallbackSecret.signs_until
+    query = select(end).where(CallbackSecret.callback_id == callback_id, end > now).order_by(end)
+    return [not_null(at) for at in session.scalars(query)]
+
+
 def delete_secrets(session: Session, callback_id: bytes) -> None:
     """Delete all of a callback's secrets."""
     session.execute(delete(CallbackSecret).where(CallbackSecret.callback_id == callback_id))
@@ -164,19 +166,14 @@ def generate_secret() -> str:
 
 def rotate_secret(
     session: Session, admin: AdminCaller, public_id: str, secrets: CallbackSecrets
-) -> tuple[str, datetime]:
-    """Give a callback a new random secret, or raise NotFound.
-
-    Returns:
-        The secret, which is shown only once, and the time until which the previous one also signs.
-    """
+) -> str:
+    """Give a callback a new random secret and return it, or raise NotFound."""
     admin.require(Permission.CALLBACKS_WRITE)
     hook = lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
     secret = generate_secret()
-    now = database_now(session)
-    secrets.add(session, hook.id, secret, now=now)
+    secrets.add(session, hook.id, secret, now=database_now(session))
     admin.record(session, Action.CALLBACK_SECRET, hook.public_id)
-    return secret, now + ROTATION_OVERLAP
+    return secret
 
 
 _LIVE = CompiledStatement(

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from secrets import compare_digest, token_bytes
 from typing import Any
 
@@ -20,13 +20,10 @@ from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.models.sources import Scheme, SourceSecret
 from restante.sources.providers import PROVIDERS
+from restante.storage.rotation import retire_current_secret
 
 ENCRYPTION_PURPOSE = "source-secrets"
 MAX_SECRET_LENGTH = 512
-ROTATION_OVERLAP = timedelta(hours=24)
-"""How long a secret stays valid after it is replaced."""
-MAX_OLD_SECRETS = 5
-"""Limits the signatures that one request makes the server compute."""
 CHOSEN_SECRET_SCHEMES = frozenset(
     scheme for scheme in Scheme if not PROVIDERS[scheme].issues_secret
 )
@@ -95,20 +92,13 @@ class SourceSecrets:
 
         Setting the current secret again changes nothing, so retries cannot push out an old one.
         """
-        secret_id = new_id()
-        of_source = SourceSecret.source_id == source_id
         if self.is_current(session, source_id, secret):
             return
         row = _find_current(session, source_id)
         if row is not None and self._decrypt(row) is None:
             delete_secrets(session, source_id)  # Its secret key is lost.
-        elif row is not None:
-            row.expires_at = now + ROTATION_OVERLAP
-            session.flush()
-        old = select(SourceSecret.secret_id).where(of_source)
-        newest_first = session.scalars(old.order_by(SourceSecret.expires_at.desc())).all()
-        if excess := newest_first[MAX_OLD_SECRETS:]:
-            session.execute(delete(SourceSecret).where(SourceSecret.secret_id.in_(excess)))
+        retire_current_secret(session, SourceSecret, SourceSecret.source_id == source_id, now)
+        secret_id = new_id()
         encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
         session.add(
             SourceSecret(secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted)

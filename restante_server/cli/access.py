@@ -213,8 +213,9 @@ def _rotate_secret(tenant: str, kind: PrincipalKind, reference: str, *, keep_old
         client, (created, secret, revoked) = _run_on_client(tenant, kind, reference, rotate)
     except TooManyKeys:
         raise TooManyKeys(
-            f"The {kind} already has two secrets, so run `restante {kind} revoke-old-secrets` "
-            "first, or omit --keep-old."
+            f"The {kind} already has two secrets. If the newer one is deployed, run `restante "
+            f"{kind} revoke-old-secrets` first. If it is lost, revoke it on the {kind}'s page in "
+            "the console instead, so that the older one keeps working."
         ) from None
     fields = {"client_id": client.public_id, "client_secret": secret}
     outcome = (

@@ -274,7 +274,8 @@ def rotate_secret(
 ) -> None:
     """Set or replace a source's signing secret.
 
-    SOURCE is the source's name or ID. The old secret stays valid for 24 hours.
+    SOURCE is the source's name or ID. The current secret stays valid for 24 hours. A secret that
+    was replaced earlier keeps its own deadline.
 
     If you give no secret, a random one is printed once. If the provider issues its own, the command
     prompts for it, or reads it from standard input.
@@ -288,7 +289,8 @@ def rotate_secret(
     found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
     headline = f"Set the secret of source {found.name}."
     if found.old_secret_expires_at is not None:
-        headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
+        until = format_timestamp(found.old_secret_expires_at)
+        headline += f" The one that it replaces is valid until {until}."
     _print_change(found, headline, generated)
 
 

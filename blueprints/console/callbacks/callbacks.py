@@ -36,7 +36,7 @@ from restante.callbacks.registration.approval import (
     apply_decision,
     find_overlapping_callback,
 )
-from restante.callbacks.secrets import rotate_secret
+from restante.callbacks.secrets import list_old_secret_expiries, rotate_secret
 from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status as EventStatus
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
@@ -146,6 +146,7 @@ def _render_callback(
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,
+        old_secret_expiries=list_old_secret_expiries(session, callback.id, now),
         terms=_describe_terms(session, callback),
         reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH] if error else "",
     )
@@ -298,9 +299,7 @@ def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one once."""
     url = url_for(".show", callback_id=callback_id, new="secret")
     admin, secrets = current_user.admin, app_state().challenger.secrets
-    return redirect_with_secret(
-        session, url, rotate_secret(session, admin, callback_id, secrets)[0]
-    )
+    return redirect_with_secret(session, url, rotate_secret(session, admin, callback_id, secrets))
 
 
 def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Response:

@@ -9,7 +9,7 @@ from sqlalchemy import select
 
 from restante.models.sources import Source, SourceCount, SourceSecret
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
-from restante.sources.secrets import MAX_OLD_SECRETS
+from restante.storage.rotation import MAX_OLD_SECRETS
 from restante_server.cli import doctor
 from tests.blueprints.support.administration import audited
 from tests.blueprints.support.problems import pointers, problem

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
+from restante.callbacks.secrets import generate_secret
 from restante.models.callbacks import CallbackSecret
 from restante.storage.clock import database_now
+from restante.storage.rotation import MAX_OLD_SECRETS
 from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.support.callbacks import SECRET, URL, register, registered, right
 from tests.blueprints.support.problems import problem
@@ -71,6 +73,27 @@ def test_new_secret_rotates_once(webhook: CallbackSetup) -> None:
         assert load_secrets(webhook, callback_id) == [NEW_SECRET, SECRET]
     webhook.agent.post(f"A/callbacks/{callback_id}/secret", {"secret": NEW_SECRET})
     assert load_secrets(webhook, callback_id) == [NEW_SECRET, SECRET]
+
+
+@pytest.mark.parametrize("deployed", [0, 8])
+def test_unused_secrets_do_not_end_the_one_in_use(webhook: CallbackSetup, deployed: int) -> None:
+    callback_id, in_use = webhook.approve_new(), SECRET
+    for _ in range(deployed):
+        in_use = generate_secret()
+        webhook.outside.receiver.answering = right(in_use)
+        repeat(webhook, secret=in_use)
+        webhook.world.pass_time(3600)
+    path = f"A/callbacks/{callback_id}"
+    for _ in range(MAX_OLD_SECRETS + 3):
+        assert (
+            webhook.agent.post(f"{path}/secret", {"secret": generate_secret()}).status_code == 200
+        )
+    assert len(load_secrets(webhook, callback_id)) == 1 + MAX_OLD_SECRETS
+    webhook.world.pass_time(23.9 * 3600)
+    assert webhook.agent.post(f"{path}/challenge").status_code == 200
+    webhook.agent.post(f"{path}/secret", {"secret": NEW_SECRET})
+    webhook.world.pass_time(0.2 * 3600)
+    assert in_use not in load_secrets(webhook, callback_id)
 
 
 def test_registration_replaces_an_unreadable_secret(webhook: CallbackSetup) -> None:

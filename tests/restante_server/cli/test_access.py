@@ -41,7 +41,10 @@ def test_status_and_secrets_decide_who_gets_a_token(cli: ServerCli, kind: str) -
 
     second = cli.json(f"{kind} rotate-secret {target} --keep-old")["client_secret"]
     assert client.get("agents").status_code == 200
-    assert "revoke-old-secrets" in cli.error(f"{kind} rotate-secret {target} --keep-old")
+    refusal = cli.error(f"{kind} rotate-secret {target} --keep-old")
+    assert "If the newer one is deployed, run" in refusal
+    assert "revoke-old-secrets" in refusal
+    assert "If it is lost, revoke it" in refusal
     assert len(cli.json(f"{kind} revoke-old-secrets {target}")["revoked"]) == 1
     assert client.get("agents").status_code == 401
     assert accepts_secret(cli, client.id, second)

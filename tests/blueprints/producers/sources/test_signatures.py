@@ -188,13 +188,13 @@ def test_leaked_secret_can_be_revoked_at_once(world: World) -> None:
     assert sender.deliver(BODY, secret=OTHER_SECRET) == "accepted"
 
 
-def test_only_the_five_newest_replaced_secrets_are_valid(world: World) -> None:
+def test_five_replaced_secrets_are_valid_and_the_shortest_used_end_first(world: World) -> None:
     sender = create_sender(world, secret="secret-0")
-    for number in range(1, 7):
-        world.pass_time(1)
+    for number, minutes_in_use in enumerate((9, 1, 8, 2, 7, 0, 0), 1):
         sender.update(secret=f"secret-{number}")
-    statuses = [sender.send(BODY, secret=f"secret-{number}").status_code for number in range(7)]
-    assert statuses == [401, *[200] * 6]
+        world.pass_time(minutes_in_use * 60)
+    valid = [n for n in range(8) if sender.send(BODY, secret=f"secret-{n}").status_code == 200]
+    assert valid == [0, 1, 3, 5, 6, 7]
 
 
 def test_rules_for_api_clients_do_not_apply(world: World) -> None:
