@@ -106,7 +106,8 @@
   });
   // A form's response can replace the page's content, also with another page, which a poll must not undo.
   htmx.on("htmx:afterSwap", ({ target }) => {
-    if (target.id !== "page") return;
+    // After an error, the content is still the tracked one, with the changes of htmx and other scripts.
+    if (target.id !== "page" || getSource(target)) return;
     track(target);
     isStopped = Boolean(target.querySelector("[data-other-page]"));
     if (isStopped) showStatus("paused");

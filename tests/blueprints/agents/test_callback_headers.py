@@ -45,7 +45,7 @@ def test_every_request_has_the_header_and_nothing_else_shows_its_value(
     callback_id = created.json["callback_id"]
     assert created.json["header_names"] == ["Authorization"]
     approval_page = webhook.page(callback_id)
-    assert "Add the header Authorization" in approval_page
+    assert "Headers Authorization" in approval_page
     webhook.does(callback_id, "approve")
 
     def echo(_body: Any) -> bytes:

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 import pytest
-from sqlalchemy import insert, select, update
+from sqlalchemy import func, insert, select, update
 
 from restante.egress.errors import FailureCause
 from restante.ids import new_id
@@ -25,7 +25,7 @@ from tests.blueprints.console.support.browser import (
 from tests.blueprints.console.support.callbacks import CallbackSetup
 from tests.blueprints.console.support.pages import links
 from tests.blueprints.support.callbacks import SECRET, call_out_to, register, registered
-from tests.support.world import unknown_id
+from tests.support.world import unknown_id, verbs
 
 STEPS = ("approve", "reject", "suspend", "resume", "challenge", "secret")
 
@@ -77,7 +77,7 @@ def test_detail_shows_challenge_result_and_effect_of_approval(webhook: CallbackS
         "Issued for hooks.example.com, alt.example.com",
         "1 May 2031",
         "including their payloads",
-        "up to 20 events at a time",
+        "Up to 20 requests",
     ):
         assert expected in text.replace("\N{NO-BREAK SPACE}", " "), expected
     assert "8.8.8.8" not in webhook.admin.answer.text
@@ -230,6 +230,40 @@ def test_rotated_secret_is_shown_once_and_old_one_stays_valid(webhook: CallbackS
     assert live == [found[0], SECRET]
     assert actions(webhook.world)[-1] == ("callback.secret", "done")
     assert found[0] not in str(audit_entries(webhook.world))
+
+
+def test_second_rotation_keeps_the_endpoint_working_and_says_how_long(
+    webhook: CallbackSetup,
+) -> None:
+    callback_id = webhook.approve_new()
+    assert "oldest" not in webhook.page(callback_id)
+    webhook.does(callback_id, "secret")
+    first_end = select(func.min(CallbackSecret.signs_until))
+    ends_at = webhook.world.state.database.run(lambda s: s.scalar(first_end))
+    webhook.world.pass_time(120)
+    webhook.does(callback_id, "secret")
+    webhook.admin.follow()
+    for place in ("secret-notice", "rotation"):
+        shown = webhook.admin.page.one("div", id=place).one("time").attributes["datetime"]
+        assert shown.startswith(f"{ends_at:%Y-%m-%dT%H:%M}")
+    assert webhook.does(callback_id, "challenge").status_code == 303
+    assert not webhook.row(callback_id).challenge_reason
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_approval_names_every_project_that_it_covers(
+    webhook: CallbackSetup, *, is_listed: bool
+) -> None:
+    slugs = [f"team-{letter}" for letter in "abcdefghijklmn"]
+    webhook.world.tenant("large", *slugs)
+    scopes = [scope for slug in slugs for scope in verbs(slug, "claim", "callback")]
+    agent = webhook.world.agent("large", "busy", scopes)
+    callback_id = registered(agent, projects=slugs if is_listed else None)
+    admin = signed_in(webhook.world, tenant="large", email="l@example.com", role=Role.TENANT_ADMIN)
+    admin.get(f"/callbacks/{callback_id}")
+    text = admin.page.one("div", id="decision").text
+    assert [slug for slug in slugs if slug not in text] == []
+    assert ("granted later" in text) is not is_listed
 
 
 def test_attempts_show_their_outcome_and_are_paginated(webhook: CallbackSetup) -> None:
