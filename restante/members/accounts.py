@@ -33,7 +33,9 @@ from restante.storage.loading import change_rows, get_or_raise
 from restante.storage.transaction import retry_on_duplicate
 
 MAX_EMAIL_LENGTH = 254
-_EMAIL = re.compile(r"[^@\s]+@[^@\s]+")
+_LABEL = r"(?:[\w-]|[^\0-\x7f\s])++"
+_EMAIL = re.compile(rf"""[^@\s<>()\[\],;:"\\]+@{_LABEL}(?:\.{_LABEL})*""")
+"""An address without the punctuation that surrounds it in a header or a sentence (RFC 5322)."""
 _ASCII_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
@@ -82,7 +84,9 @@ def check_email(text: str) -> str:
     Only ASCII letters are lowercased, so that the Kelvin sign, for example, does not become `k`.
     """
     if not (len(text) <= MAX_EMAIL_LENGTH and text.isprintable() and _EMAIL.fullmatch(text)):
-        raise ValidationFailed.at("/email", "must be a valid email address")
+        raise ValidationFailed.at(
+            "/email", "must be a valid email address, such as ada@example.com"
+        )
     return text.translate(_ASCII_LOWERCASE)
 
 
@@ -107,10 +111,18 @@ def get_member_by_email(session: Session, email: str, tenant_id: bytes | None = 
 
 
 def find_member_by_email(session: Session, email: str, tenant_id: bytes | None) -> Member | None:
-    """Return the tenant's member with this address, or None. Tenant None is the platform."""
-    has_email = Member.email == check_email(email)
-    matches = list_members_where(session, has_email, Member.tenant_id == tenant_id)
-    return matches[0] if matches else None
+    """Return the tenant's member with this address, or None. Tenant None is the platform.
+
+    Raises:
+        ValidationFailed: The address is invalid, and no member has it.
+    """
+    has_email = Member.email == email.translate(_ASCII_LOWERCASE)
+    in_tenant = Member.tenant_id == tenant_id
+    is_storable = email.isprintable() and " " not in email
+    if is_storable and (matches := list_members_where(session, has_email, in_tenant)):
+        return matches[0]
+    check_email(email)
+    return None
 
 
 def get_member(session: Session, member_id: bytes) -> Member:

@@ -19,6 +19,8 @@ from restante.members.links import MemberDisabled, find_invitation, list_depende
 from restante.members.sessions import accepts_method
 from restante.models.members import LoginMethod, Member, Role
 from restante.permissions.roles import RULES, Permission, role_allows
+from restante.questions.invitations import invite_answerer, list_question_inboxes
+from restante.questions.listing import list_inboxes
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("members", __name__)
@@ -53,21 +55,29 @@ def index(session: Session) -> str:
 @permission_required(Permission.MEMBERS_WRITE)
 def new(session: Session) -> Response:
     """Show the invitation form."""
-    return _render_form()
+    return _render_form(session)
 
 
 @blueprint.post("/members/invite")
 @permission_required(
     Permission.MEMBERS_WRITE,
-    sudo=SensitiveAction("Invite member", [Value("email", "Email"), _ROLE]),
+    sudo=SensitiveAction(
+        "Invite member", [Value("email", "Email"), _ROLE, Value("inbox", "Question inboxes")]
+    ),
 )
 def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link once."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
-        member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
+        member, secret = invite_answerer(
+            session,
+            current_user.admin,
+            email=email,
+            role=role,
+            inbox_names=request.form.getlist("inbox"),
+        )
     except ValidationFailed as error:
-        return _render_form(forms.FormError(errors=forms.field_errors(error)))
+        return _render_form(session, forms.FormError(errors=forms.field_errors(error)))
     return _redirect_to_link(session, member, secret, "invitation")
 
 
@@ -208,22 +218,33 @@ def _describe_roles() -> dict[str, object]:
     return {"role_descriptions": ROLE_DESCRIPTIONS, "roles_from_groups": from_groups}
 
 
-def _render_form(error: forms.FormError | None = None) -> Response:
+def _render_form(session: Session, error: forms.FormError | None = None) -> Response:
     return render_form(
         "console/access/member_invite.html",
         error=error,
         email=request.form.get("email", "")[:254],
         role=request.form.get("role", Role.OPERATOR.value),
+        question_inboxes=list_question_inboxes(session, current_user.admin),
     )
 
 
+def _load_inboxes(session: Session, member: Member) -> dict[str, object]:
+    """Return the variables of `_question_inboxes.html`."""
+    answered = list_inboxes(session, member)
+    needs_one = member.role is Role.REVIEWER and not answered
+    offered = list_question_inboxes(session, current_user.admin) if needs_one else []
+    return {"answered_inboxes": answered, "question_inboxes": offered}
+
+
 def _render_link(session: Session, member_id: str, secret: str) -> str:
+    member = manage.read_member(session, current_user.admin, member_id)
     return render_template(
         "console/access/member_link.html",
-        member=manage.read_member(session, current_user.admin, member_id),
+        member=member,
         is_recovery=request.args["new"] == "recovery",
         signs_in=accepts_method(session, LoginMethod.CONSOLE_LINK),
         url=app_state().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
+        **_load_inboxes(session, member),
     )
 
 
@@ -251,4 +272,5 @@ def _render_member(
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
         last_admin=manage.is_last_admin(session, admin, member),
+        **_load_inboxes(session, member),
     )
