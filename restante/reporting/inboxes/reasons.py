@@ -43,6 +43,8 @@ class Reason(StrEnum):
     HANDLER = auto()
     BEHIND = auto()
     BUSY = auto()
+    # This only says why events were dropped.
+    UNANSWERED = auto()
 
 
 class ReasonText(NamedTuple):
@@ -101,6 +103,11 @@ REASON_TEXTS: Mapping[Reason, ReasonText] = {
         "the agent",
         "The work was still pending at its deadline.",
         "If it is still needed, ask its sender to publish it again.",
+    ),
+    Reason.UNANSWERED: ReasonText(
+        "an answer",
+        "A job's question got no answer in time.",
+        "Check what the job did without it, and redrive the job or send it again if necessary.",
     ),
     Reason.SCHEDULE: ReasonText("the scheduled time", "The events are scheduled for later."),
     Reason.ANSWER: ReasonText("an answer", "The agent is waiting for an answer to its question."),

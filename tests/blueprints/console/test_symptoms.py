@@ -9,7 +9,7 @@ import pytest
 from restante.permissions.scopes import TenantScope
 from restante.reporting.stats.samples import latest_samples
 from restante_server.jobs import stats
-from tests.blueprints.console.support.browser import visit
+from tests.blueprints.console.support.browser import make_member, visit
 from tests.blueprints.console.support.pages import figures, list_alerts
 from tests.blueprints.console.support.presence import save_presence
 from tests.blueprints.support.administration import administrator, change
@@ -202,6 +202,35 @@ def test_expired_events_are_shown_for_a_day(world: World, ci: Caller, bob: Calle
     assert "that expired" not in visit(world, "/overview", "rival").page.text
     world.pass_time(1.5 * HOUR)
     assert list_alerts(world) == []
+
+
+@pytest.mark.parametrize("answered_by", [[], ["jo@example.com"]])
+def test_expired_question_names_its_job(
+    world: World, ci: Caller, alice: Caller, bob: Caller, answered_by: list[str]
+) -> None:
+    make_member(world, email="jo@example.com")
+    admin = administrator(world, "acme", "admin", *TenantScope)
+    change(admin, bob, answered_by=answered_by)
+    job = start(ci, alice, title="Ticket 7", type="ticket")
+    ask(alice, job, bob, expires_in_seconds=30)
+    run_timers(world, 31)
+    settle_all(alice)
+    save_history(world)
+    for path in ("/overview", f"/inboxes/{bob.id}"):
+        page = visit(world, path).page
+        assert "Ticket 7" in [a.text for a in page.all("a", href=f"/events/{job['event_id']}")]
+        assert "publish it again" not in page.text
+
+    ci.publish(bob, expires_in_seconds=30, causation_id=start(ci, alice, title="Other")["event_id"])
+    run_timers(world, 31)
+    admin.call_json("PATCH", "admin/tenant", redacted_paths=["/title"])
+    text = visit(world, "/overview").page.one("section", id="alerts").text
+    assert [part in text for part in ("publish it again", "#1 ticket", "#2", "Ticket")] == [
+        1,
+        1,
+        0,
+        0,
+    ]
 
 
 def test_expiry_by_retention_is_shown(world: World, ci: Caller, bob: Caller) -> None:
