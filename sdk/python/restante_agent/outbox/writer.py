@@ -31,6 +31,7 @@ _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}
 _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"
 _INSERT_NOTHING = "INSERT INTO restante_outbox (publication) SELECT '' WHERE 1 = 0"
 _SNAPSHOT_ISOLATION = "innodb_snapshot_isolation"
+_LOCAL_SETTING = "restante.outbox"
 _MYSQL_DUPLICATE_KEY = 1062
 _MYSQL_UNKNOWN_SAVEPOINT = 1305
 _POSTGRESQL_IDLE = 0
@@ -60,7 +61,8 @@ def enqueue(
 
     Args:
         connection: A SQLAlchemy `Session`, `scoped_session` or `Connection`, a Django connection,
-            or a connection or cursor of sqlite3, psycopg, psycopg2, PyMySQL or mysqlclient.
+            or a connection or cursor of sqlite3, psycopg, psycopg2, pg8000, PyMySQL, mysqlclient or
+            mysql-connector.
         publication: The message, with its recipients. JSON text is stored unchanged.
             With `payload`, this is the recipients, as in `Client.publish`.
         payload: A JSON object. After a whole publication, a string here is the idempotency key.
@@ -108,16 +110,25 @@ async def enqueue_async(
     """Add a publication to the outbox like `enqueue`, through an async connection.
 
     `connection` is a SQLAlchemy `AsyncSession`, `async_scoped_session` or `AsyncConnection`, a
-    connection of asyncpg, or an async connection or cursor of psycopg or aiosqlite.
+    connection of asyncpg, or an async connection or cursor of psycopg, aiosqlite, aiomysql, asyncmy
+    or mysql-connector.
     """
     key, text = _build_row(publication, payload, fields.pop("idempotency_key", None), {**fields})
     is_pool = hasattr(connection, "acquire")  # A pool would commit the row by itself.
-    if is_pool or not (_is_async(connection) and hasattr(connection, "execute")):
+    can_execute = hasattr(connection, "execute") or hasattr(connection, "cursor")
+    if is_pool or not (_is_async(connection) and can_execute):
         raise TypeError(
             f"enqueue_async cannot use {type(connection).__name__}. Pass the async session or "
             "connection of your transaction, or use `enqueue` for a blocking one."
         )
-    await _insert_once(connection, key, text)
+    if hasattr(connection, "execute"):
+        await _insert_once(connection, key, text)
+        return key
+    cursor = await _resolve(connection.cursor())
+    try:
+        await _insert_once(cursor, key, text)
+    finally:
+        await _resolve(cursor.close())
     return key
 
 
@@ -164,45 +175,64 @@ async def _require_transaction(target: Any) -> None:
 
 
 async def _commits_each_statement(target: Any) -> bool:
+    """Ask the database, unless the driver is known to tell. An unknown driver is never trusted."""
     driver = await _find_driver(target)
-    if _is_mysql(target):
-        is_on = driver.get_autocommit() if hasattr(driver, "get_autocommit") else False
-        return is_on and not await _keeps_savepoint(target)
-    if not _may_commit_at_once(driver):
+    if _reports_transaction(driver):
         return False
-    # Some libraries send BEGIN only with the first statement, and sqlite3 with the first write.
-    await _execute(target, _INSERT_NOTHING)
-    return _may_commit_at_once(driver)
+    if _is_mysql(target):
+        return not await _keeps_savepoint(target)
+    if hasattr(driver, "in_transaction"):
+        # Some libraries send BEGIN only with the first statement, and sqlite3 with the first write.
+        await _execute(target, _INSERT_NOTHING)
+        return not driver.in_transaction
+    return not await _keeps_local_setting(target)
 
 
 async def _find_driver(target: Any) -> Any:
-    """Return the driver's own connection behind a cursor or a SQLAlchemy connection."""
-    if "sqlalchemy" not in _list_packages(target):
+    """Return the driver's own connection behind a cursor or a SQLAlchemy connection, if it shows."""
+    packages = _list_packages(target)
+    if "pg8000" in packages:  # Its cursors warn when they are asked for their connection.
+        return target
+    if "sqlalchemy" not in packages:
         return getattr(target, "connection", target)
     pooled = await target.get_raw_connection() if _is_async(target) else target.connection
     return pooled.driver_connection
 
 
-def _may_commit_at_once(driver: Any) -> bool:
-    """Return whether a SQLite or PostgreSQL connection is idle, and may not start a transaction."""
+def _reports_transaction(driver: Any) -> bool:
+    """Return whether the driver says that a transaction is open, or starts with the next statement."""
     packages = _list_packages(driver)
     if packages & {"sqlite3", "aiosqlite"}:
-        return not driver.in_transaction
+        return bool(driver.in_transaction)
     if packages & {"psycopg", "psycopg2"}:
-        return bool(driver.autocommit and driver.info.transaction_status == _POSTGRESQL_IDLE)
-    return "asyncpg" in packages and not driver.is_in_transaction()
+        return not driver.autocommit or driver.info.transaction_status != _POSTGRESQL_IDLE
+    if "asyncpg" in packages:
+        return bool(driver.is_in_transaction())
+    return hasattr(driver, "get_autocommit") and not driver.get_autocommit()
 
 
 async def _keeps_savepoint(target: Any) -> bool:
-    """Return whether MySQL has an open transaction. mysqlclient has no attribute for this."""
+    """Return whether MySQL has an open transaction."""
     await _execute(target, "SAVEPOINT restante_outbox")
     try:
         await _execute(target, "RELEASE SAVEPOINT restante_outbox")
     except Exception as error:
-        if getattr(error, "orig", error).args[:1] != (_MYSQL_UNKNOWN_SAVEPOINT,):
+        if _find_mysql_code(error) != _MYSQL_UNKNOWN_SAVEPOINT:
             raise
         return False
     return True
+
+
+async def _keeps_local_setting(target: Any) -> bool:
+    """Return whether PostgreSQL has an open transaction. A local setting ends with its transaction."""
+    await _fetch_value(target, "SELECT set_config({}, 'on', true)", _LOCAL_SETTING)
+    return bool(await _fetch_value(target, "SELECT current_setting({}) = 'on'", _LOCAL_SETTING))
+
+
+def _find_mysql_code(error: Exception) -> object:
+    """Return the number of a MySQL error. Drivers have it in `errno` or as the first argument."""
+    original = getattr(error, "orig", error)
+    return getattr(original, "errno", None) or next(iter(original.args), None)
 
 
 async def _build_locking_read(target: Any) -> str:
@@ -223,7 +253,7 @@ async def _try_insert(target: Any, key: str, text: str) -> bool:
     except Exception as error:
         # A SQLAlchemy session first flushes the application's own rows, which can fail too.
         is_ours = OUTBOX in (getattr(error, "statement", None) or _INSERT)
-        if not is_ours or getattr(error, "orig", error).args[:1] != (_MYSQL_DUPLICATE_KEY,):
+        if not is_ours or _find_mysql_code(error) != _MYSQL_DUPLICATE_KEY:
             raise
         return False
     return True
@@ -292,7 +322,8 @@ def _list_packages(target: object) -> set[str]:
 
 
 def _is_async(connection: object) -> bool:
-    return inspect.iscoroutinefunction(getattr(connection, "execute", None)) or bool(
+    methods = (getattr(connection, name, None) for name in ("execute", "cursor"))
+    return any(map(inspect.iscoroutinefunction, methods)) or bool(
         _list_packages(connection) & _ASYNC_PACKAGES
     )
 

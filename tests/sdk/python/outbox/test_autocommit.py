@@ -7,19 +7,23 @@ import json
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
+from pathlib import Path
 from typing import Any
 
+import aiomysql
 import aiosqlite
+import mysql.connector.aio
 import psycopg
 import pytest
-from sqlalchemy import Integer, event, text
+from sqlalchemy import Engine, Integer, NullPool, create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, mapped_column, registry, scoped_session, sessionmaker
 
-from restante_agent.errors import ConfigurationError
+from restante_agent.errors import ConfigurationError, IdempotencyKeyReused
 from restante_agent.outbox import enqueue, enqueue_async
 from tests.sdk.python.outbox.relaying import Outbox
+from tests.support.databases.per_worker import create_empty
 from tests.support.databases.postgres import PostgresServer
 
 REFUSAL = "commits each statement by itself"
@@ -45,14 +49,56 @@ with transaction.atomic():
     transaction.set_rollback(True)
 with transaction.atomic():
     enqueue(connection, {}, "atomic")
+    enqueue(connection, {}, "atomic")
 transaction.set_autocommit(False)
 enqueue(connection, {}, "manual")
 transaction.commit()
 """
 
 
+@pytest.fixture
+def mysql_outbox(backend: str, worker_name: str, tmp_path: Path, stack: ExitStack) -> Outbox:
+    return Outbox(create_empty(backend, f"application_{worker_name}", tmp_path), stack)
+
+
 def test_autocommit_is_refused_until_a_transaction_is_open(outbox: Outbox) -> None:
-    engine = outbox.engine.execution_options(isolation_level="AUTOCOMMIT")
+    check_autocommit(outbox, outbox.engine)
+
+
+@pytest.mark.servers_only
+def test_mysql_connector_is_refused_only_without_a_transaction(mysql_outbox: Outbox) -> None:
+    check_driver(mysql_outbox, "mysql+mysqlconnector")
+
+
+@pytest.mark.slow
+def test_pg8000_is_refused_only_without_a_transaction(
+    postgres_server: PostgresServer, stack: ExitStack
+) -> None:
+    check_driver(Outbox(postgres_server.create_database("pg8000"), stack), "postgresql+pg8000")
+
+
+def check_driver(outbox: Outbox, name: str) -> None:
+    """Check autocommit mode, and then transactions in which `enqueue` is the first statement."""
+    url = outbox.engine.url.set(drivername=name)
+    engine = create_engine(url, poolclass=NullPool)
+    check_autocommit(outbox, engine)
+    earlier = outbox.list_keys()
+    with Session(engine) as session, closing(engine.raw_connection()) as pooled:
+        targets: dict[str, Any] = {"in-session": session, "in-driver": pooled.dbapi_connection}
+        for key, target in targets.items():
+            enqueue(target, {}, f"{key}-rolled-back")
+            target.rollback()
+            enqueue(target, {}, key)
+            enqueue(target, {}, key)
+            with pytest.raises(IdempotencyKeyReused):
+                enqueue(target, {"payload": {}}, key)
+            target.commit()
+
+    assert outbox.list_keys() == [*earlier, *targets]
+
+
+def check_autocommit(outbox: Outbox, engine: Engine) -> None:
+    engine = engine.execution_options(isolation_level="AUTOCOMMIT")
     with engine.begin() as core, Session(core) as session:
         driver: Any = core.connection.dbapi_connection
         targets = {
@@ -91,9 +137,18 @@ def test_refusal_does_not_commit_the_sessions_pending_objects(outbox: Outbox) ->
 
 
 def test_django_is_refused_outside_atomic(outbox: Outbox) -> None:
+    check_django(outbox, f"django.db.backends.{outbox.engine.name.replace('sqlite', 'sqlite3')}")
+
+
+@pytest.mark.one_server("mysql")
+def test_django_with_mysql_connector_is_refused_outside_atomic(mysql_outbox: Outbox) -> None:
+    check_django(mysql_outbox, "mysql.connector.django")
+
+
+def check_django(outbox: Outbox, backend: str) -> None:
     url = outbox.engine.url
     database = {
-        "ENGINE": f"django.db.backends.{outbox.engine.name.replace('sqlite', 'sqlite3')}",
+        "ENGINE": backend,
         "NAME": url.database,
         "USER": url.username or "",
         "PASSWORD": url.password or "",
@@ -179,3 +234,34 @@ def test_async_psycopg_is_refused_outside_a_transaction_block(
     asyncio.run(write())
 
     assert outbox.list_keys() == ["kept"]
+
+
+@pytest.mark.servers_only
+@pytest.mark.parametrize(
+    ("connect", "option"), [(aiomysql.connect, "db"), (mysql.connector.aio.connect, "database")]
+)
+def test_async_mysql_is_refused_only_without_a_transaction(
+    mysql_outbox: Outbox, connect: Any, option: str
+) -> None:
+    url = mysql_outbox.engine.url
+    address = {"host": url.host, "port": url.port, "user": url.username, option: url.database}
+
+    async def write() -> None:
+        async with await connect(**address, autocommit=True) as driver:
+            cursor = await driver.cursor()
+            for key, target in ("connection", driver), ("cursor", cursor):
+                with pytest.raises(TypeError, match="enqueue_async"):
+                    enqueue(target, {}, "never-awaited")
+                with pytest.raises(ConfigurationError, match=REFUSAL):
+                    await enqueue_async(target, {}, "refused")
+                await cursor.execute("BEGIN")
+                await enqueue_async(target, {}, key)
+                await enqueue_async(target, {}, key)
+                await driver.commit()
+        async with await connect(**address, autocommit=False) as driver:
+            await enqueue_async(driver, {}, "rolled-back")
+            await driver.rollback()
+
+    asyncio.run(write())
+
+    assert mysql_outbox.list_keys() == ["connection", "cursor"]
