@@ -298,11 +298,11 @@ class TooManyWaiting(RateLimited):
 
 
 class Overloaded(RestanteError):
-    """The database is busy or unavailable. Nothing was changed. Retry later."""
+    """The database is busy or unavailable. Retry later."""
 
 
 class DiskFull(Overloaded):
-    """The database's disk is full. Nothing was changed. Retry after space has been freed."""
+    """The database's disk is full. Retry after space has been freed."""
 
 
 class DiskFailed(Overloaded):

@@ -288,8 +288,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     "overloaded": ProblemText(
         "The server is temporarily unable to process the request. No database connection became "
         "free within one second, or the database did not respond. A request for a stream also gets "
-        "this error if the server is shutting down or has too many open streams. Nothing was "
-        "changed.",
+        "this error if the server is shutting down or has too many open streams. Only a claim "
+        "can have had an effect, such as its settlements, and it is safe to repeat.",
         "Wait for the number of seconds in the `Retry-After` header, then retry.",
     ),
     "outcome-unknown": ProblemText(

@@ -28,6 +28,7 @@ from restante.context import context
 from restante.errors import NotFound, RestanteError
 from restante.ids import Prefix, encode_id, parse_id
 from restante.inbox.events import lookup
+from restante.inbox.events.batch_size import PAYLOAD_TABLES, fit_events
 from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import cancel
 from restante.inbox.state.append import lock_inboxes
@@ -100,7 +101,7 @@ JOB_LEASE = timedelta(seconds=30)
 """How long a worker has exclusive use of a job. After a crash, another worker then resumes it."""
 
 JOB_BATCH_SIZE = 20
-"""The number of events per transaction."""
+"""The most events in one transaction. Large payloads make a batch smaller."""
 
 
 SKIPPED_ERRORS = (
@@ -192,9 +193,9 @@ def run_batch(
         _update_job(session, job_id, **ended, amended_payload=None)
         close_resolved_jobs(session, job.tenant_id)
         return 0
-    processed = _apply_to_all(
-        session, job, _lock_eligible(session, job, [i.event_id for i in items])
-    )
+    event_ids = fit_events(session, [item.event_id for item in items], *PAYLOAD_TABLES)
+    items = items[: len(event_ids)]
+    processed = _apply_to_all(session, job, _lock_eligible(session, job, event_ids))
     counts = {
         "done": BulkJob.done + len(processed),
         "skipped": BulkJob.skipped + len(items) - len(processed),

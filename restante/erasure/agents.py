@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import orjson
 from sqlalchemy import ColumnElement, delete, or_, select, update
@@ -21,7 +21,7 @@ from restante.accounts.clients import get_client
 from restante.audit.entries import Action
 from restante.bulk.jobs import insert_job
 from restante.bulk.runner import ScanProgress
-from restante.erasure.copies import load_orphaned_notices
+from restante.erasure.copies import load_orphaned_notices, measure_copies
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, PublicIdProperty, encode_id
@@ -49,6 +49,12 @@ from restante.models.outboxes import OutboxReport
 from restante.models.schedules import Schedule
 from restante.permissions.roles import Permission
 from restante.schedules.template import load_template
+from restante.storage.batches import (
+    fit_batch,
+    fit_ids,
+    fit_rows,
+    row_bytes,
+)
 from restante.storage.loading import count_rows
 
 SCAN_SIZE = 500
@@ -112,6 +118,15 @@ class _Batch:
         """Return the next values of a binary column, after the one whose hex digits are `after`."""
         query = select(key).where(key > bytes.fromhex(after), *where).order_by(key)
         return self.session.scalars(query.limit(self.limit)).all()
+
+    def erase_first(
+        self, kind: Literal["event_ids", "assignment_ids", "task_ids"], ids: Sequence[bytes]
+    ) -> Sequence[bytes]:
+        """Erase the leading records that fit into the transaction with their copies. Return them."""
+        measure = partial(measure_copies, self.session, self.tenant_id)
+        fitting = fit_batch(self.session, ids, lambda some: measure(**{kind: some}))
+        erase(self.session, self.tenant_id, self.actor, **{kind: fitting})
+        return fitting
 
 
 _Step = Callable[[_Batch, str], str | None]
@@ -178,10 +193,8 @@ def _cancel_open_events(batch: _Batch, after: str) -> str | None:
 
 def _erase_received_events(batch: _Batch, after: str) -> str | None:
     events = _list_events(batch.session, batch.agent_id, after, batch.limit)
-    event_ids = [event_id for _, event_id in events]
-    erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
-    batch.erased = len(events)
-    return events[-1][0] if events else None
+    batch.erased = len(batch.erase_first("event_ids", [event_id for _, event_id in events]))
+    return events[batch.erased - 1][0] if events else None
 
 
 def _erase_published_events(batch: _Batch, after: str) -> str | None:
@@ -213,7 +226,7 @@ def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -
     if notices := [id_ for id_, producer in producers.items() if producer == SERVER_PRODUCER["id"]]:
         targets |= load_orphaned_notices(batch.session, notices, batch.public_id)
     chosen = [event for event in events if event[1] in targets][: batch.limit]
-    erase(batch.session, batch.tenant_id, batch.actor, event_ids=[targets[i] for _, i in chosen])
+    chosen = chosen[: len(batch.erase_first("event_ids", [targets[id_] for _, id_ in chosen]))]
     batch.erased = batch.found = len(chosen)
     return (chosen if len(chosen) < len(targets) else events)[-1][0]
 
@@ -226,8 +239,7 @@ def _erase_assignments(batch: _Batch, after: str) -> str | None:
         Assignment.tenant_id == batch.tenant_id,
         or_(Assignment.created_by == batch.public_id, Assignment.agent_id == batch.agent_id),
     )
-    erase(batch.session, batch.tenant_id, batch.actor, assignment_ids=ids)
-    return _last_key(ids)
+    return _last_key(batch.erase_first("assignment_ids", ids))
 
 
 def _erase_tasks(batch: _Batch, after: str) -> str | None:
@@ -238,13 +250,13 @@ def _erase_tasks(batch: _Batch, after: str) -> str | None:
         A2ATask.tenant_id == batch.tenant_id,
         or_(A2ATask.caller_id == batch.agent_id, A2ATask.agent_id == batch.agent_id),
     )
-    erase(batch.session, batch.tenant_id, batch.actor, task_ids=ids)
-    return _last_key(ids)
+    return _last_key(batch.erase_first("task_ids", ids))
 
 
 def _delete_schedules(batch: _Batch, after: str) -> str | None:
     """Delete the schedules that the agent created, or that publish to no other agent."""
     ids = batch.next_keys(Schedule.schedule_id, after, Schedule.tenant_id == batch.tenant_id)
+    ids = fit_ids(batch.session, ids, Schedule.schedule_id)
     schedules = select(Schedule.__table__).where(Schedule.schedule_id.in_(ids))
     for row in batch.session.execute(schedules).all():
         is_own = row.created_by == batch.public_id
@@ -267,21 +279,23 @@ def _delete_posts(batch: _Batch, after: str) -> str | None:
         .order_by(RoomPost.number)
         .limit(SCAN_SIZE)
     ).all()
-    own = [post for post in posts if post.author == batch.public_id][: batch.limit]
-    for post in own:
-        batch.session.execute(delete(RoomPost).where(RoomPost.post_id == post.post_id))
-    if len(own) == batch.limit:
-        return f"{room_hex} {own[-1].number}"
+    numbers = {post.post_id: post.number for post in posts if post.author == batch.public_id}
+    post_ids = fit_ids(batch.session, list(numbers)[: batch.limit], RoomPost.post_id)
+    for post_id in post_ids:
+        batch.session.execute(delete(RoomPost).where(RoomPost.post_id == post_id))
+    if len(post_ids) < len(numbers):
+        return f"{room_hex} {numbers[post_ids[-1]]}"
     return f"{room_hex} {posts[-1].number}" if len(posts) == SCAN_SIZE else room_hex
 
 
 def _delete_rows(owner: QueryableAttribute[Any], batch: _Batch, after: str) -> str | None:
     """Delete some of the rows whose column `owner` is the agent. The position counts the batches."""
     table = owner.table
-    query = select(*table.primary_key).where(owner == batch.agent_id)
-    keys = batch.session.execute(query.limit(batch.limit)).all()
+    query = select(*table.primary_key, row_bytes(table)).where(owner == batch.agent_id)
+    keys = fit_rows(batch.session, batch.session.execute(query.limit(batch.limit)).all())
     for key in keys:
-        batch.session.execute(delete(table).filter_by(**key._asdict()))
+        is_row = (column == getattr(key, column.name) for column in table.primary_key)
+        batch.session.execute(delete(table).where(*is_row))
     return str(int(after or 0) + 1) if keys else None
 
 

@@ -16,19 +16,29 @@ from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import lookup, timeline
+from restante.inbox.events.batch_size import PAYLOAD_TABLES, measure_events
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
 from restante.inbox.state import ordering
 from restante.inbox.state.append import lock_inboxes
 from restante.inbox.state.reports import SERVER_PRODUCER, read_recipient
-from restante.models.a2a import A2AMessage, A2ATask
+from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
+from restante.models.callbacks import CallbackResponse
 from restante.models.coordination import Assignment, AssignmentEvent
 from restante.models.inbox import (
     ArchivedEvent,
     EventCopy,
     EventCorrelation,
+    EventFailure,
+    EventHistory,
+    EventRun,
+    EventStep,
     KeptPayload,
     ScheduledEvent,
+)
+from restante.models.questions import Answer
+from restante.storage.batches import (
+    measure_ids,
 )
 from restante.storage.transaction import RetryTransaction
 
@@ -70,6 +80,36 @@ def lock_copies(
     if current.locations() != found.locations():
         raise RetryTransaction
     return current
+
+
+def measure_copies(
+    session: Session,
+    tenant_id: bytes,
+    *,
+    event_ids: Collection[bytes] = (),
+    assignment_ids: Collection[bytes] = (),
+    task_ids: Collection[bytes] = (),
+) -> int:
+    """Return the size of the rows that erasing these records would change or delete."""
+    copies = _load_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
+    return (
+        measure_events(session, sorted(copies.locations()), _ERASED_TABLES)
+        + measure_ids(session, sorted(copies.assignment_ids), [Assignment.assignment_id])
+        + measure_ids(session, sorted(copies.task_ids), [A2ATask.task_id, A2AEntry.task_id])
+    )
+
+
+_ERASED_TABLES = (
+    *PAYLOAD_TABLES,
+    Answer.__table__,
+    ArchivedEvent.__table__,
+    CallbackResponse.__table__,
+    EventFailure.__table__,
+    EventHistory.__table__,
+    EventRun.__table__,
+    EventStep.__table__,
+    KeptPayload.__table__,
+)
 
 
 def load_orphaned_notices(

@@ -14,8 +14,6 @@ from functools import partial
 from typing import Any, Protocol
 
 from sqlalchemy import (
-    Column,
-    LargeBinary,
     RowMapping,
     Table,
     delete,
@@ -37,7 +35,9 @@ from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.stats import Sample
 from restante.models.types import as_stored, without_conversion
 from restante.operations.epochs import COPYING, current
-from restante.storage.keyset import is_after
+from restante.storage.batches import (
+    iter_ranges,
+)
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {
@@ -47,10 +47,6 @@ SKIPPED_TABLES = {
     CommitMark.__table__: "the last commit of each connection to the source database",
 }
 """The tables that describe only the old deployment and are not copied, with their content."""
-
-BATCH_SIZE = 500
-BLOB_BATCH_SIZE = 100
-"""The batch size for tables in which a row can hold a payload of 256 KiB."""
 
 _ACTIVITY_TABLES = (
     AuditChain.__table__,
@@ -210,28 +206,15 @@ def _iter_batches(
     session: Session, table: Table, after: Sequence[Any] | None
 ) -> Iterator[Sequence[RowMapping]]:
     """Yield batches of the rows whose primary key is greater than `after`, in key order."""
-    key = list(table.primary_key)
-    limit = BLOB_BATCH_SIZE if any(_is_blob(c) for c in table.c) else BATCH_SIZE
-    while True:
-        query = select(*map(as_stored, table.c)).order_by(*key).limit(limit)
-        if after is not None:
-            query = query.where(is_after(key, after))
-        rows = session.execute(query).mappings().all()
-        if rows:
-            yield rows
-        if len(rows) < limit:
-            return
-        after = [rows[-1][column.key] for column in key]
+    query = select(*map(as_stored, table.c)).order_by(*table.primary_key)
+    for in_range in iter_ranges(lambda read: read(session), table, after=after):
+        yield session.execute(query.where(in_range)).mappings().all()
 
 
 def _last_key(session: Session, table: Table) -> Sequence[Any] | None:
     key = list(table.primary_key)
     newest = select(*map(as_stored, key)).order_by(*(column.desc() for column in key)).limit(1)
     return session.execute(newest).one_or_none()
-
-
-def _is_blob(column: Column[Any]) -> bool:
-    return isinstance(column.type, LargeBinary)
 
 
 def _hash_row(row: RowMapping) -> bytes:

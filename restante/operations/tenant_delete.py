@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import cache, partial
+from operator import itemgetter
 from typing import Any
 
 from sqlalchemy import RowMapping, Table, delete, select
@@ -26,6 +27,10 @@ from restante.models.audit import AuditChain, AuditEntry
 from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
 from restante.models.policies import POLICIES
 from restante.operations.tenant_rows import Link, list_paths, scan, walk
+from restante.storage.batches import (
+    row_bytes,
+    split_rows,
+)
 from restante.storage.loading import change_rows
 from restante.storage.statements import BulkDelete
 from restante.storage.transaction import MAX_ATTEMPTS, Database
@@ -71,7 +76,7 @@ def delete_tenant(
     """Delete every row of a tenant that `start_deletion` has marked."""
     for table in _DELETED_FIRST:
         for path in list_paths(table):
-            for rows in walk(database, path, tenant_id, _list_id_columns(table)):
+            for rows in walk(database, path, tenant_id, _list_columns(table)):
                 _delete_batch(database, table, rows, report)
     # Transactions that began before the suspension may still add rows, so repeat until none did.
     tenants = Tenant.__table__
@@ -91,13 +96,16 @@ def _delete_batch(
     database: Database, table: Table, rows: Sequence[RowMapping], report: ProgressReporter
 ) -> None:
     _delete_children(database, table, rows, report)
-    started_at = time.monotonic()
-    database.run(partial(_delete_rows, table=table, rows=rows))
-    if database.engine.dialect.name == "sqlite":  # It has one writer, so the server needs its turn.
-        time.sleep(min(time.monotonic() - started_at, 0.1))
-    report(table, len(rows))
-    # These ids are the last way to find a child that was added in the meantime.
-    _delete_children(database, table, rows, report)
+    for batch in split_rows(rows, itemgetter("row_bytes")):
+        started_at = time.monotonic()
+        database.run(partial(_delete_rows, table=table, rows=batch))
+        if (
+            database.engine.dialect.name == "sqlite"
+        ):  # It has one writer. The server needs its turn.
+            time.sleep(min(time.monotonic() - started_at, 0.1))
+        report(table, len(batch))
+        # These ids are the last way to find a child that was added in the meantime.
+        _delete_children(database, table, batch, report)
 
 
 def _delete_children(
@@ -107,7 +115,7 @@ def _delete_children(
     found = False
     for link in _list_child_links(table):
         owner_ids = [row[link.owner.parent] for row in parents]
-        for rows in scan(database, link, owner_ids, _list_id_columns(link.table)):
+        for rows in scan(database, link, owner_ids, _list_columns(link.table)):
             _delete_batch(database, link.table, rows, report)
             found = True
     return found
@@ -147,6 +155,7 @@ def _list_child_links(parent: Table) -> list[Link]:
     ]
 
 
-def _list_id_columns(table: Table) -> list[Any]:
-    """Return the primary key, and the columns that other tables refer to."""
-    return [*table.primary_key, *(link.owner.parent for link in _list_child_links(table))]
+def _list_columns(table: Table) -> list[Any]:
+    """Return the primary key, the columns that other tables refer to, and the row's size."""
+    referred = (link.owner.parent for link in _list_child_links(table))
+    return [*table.primary_key, *referred, row_bytes(table)]

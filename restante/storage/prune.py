@@ -12,6 +12,7 @@ from restante.context import context
 from restante.models import Model
 from restante.models.policies import POLICIES
 from restante.models.types import AnySelect
+from restante.storage.batches import fit_ids, fit_rows, row_bytes
 from restante.storage.clock import database_now
 from restante.storage.statements import BulkDelete
 from restante.storage.tenant_status import not_suspended
@@ -21,7 +22,7 @@ BATCH_SIZE = 100
 
 
 def prune(session: Session, column: QueryableAttribute[Any], max_age: timedelta) -> int:
-    """Delete about `BATCH_SIZE` rows whose indexed timestamp `column` is older than `max_age`.
+    """Delete a batch of rows whose indexed timestamp `column` is older than `max_age`.
 
     The rows of suspended tenants stay if the table's policy says so.
 
@@ -31,17 +32,17 @@ def prune(session: Session, column: QueryableAttribute[Any], max_age: timedelta)
     model: Any = column.class_
     cutoff = database_now(session) - max_age
     unless_suspended = [not_suspended(model)] if POLICIES[model.__table__].suspends else []
-    # SQLite has no DELETE ... LIMIT, so delete up to the timestamp of the batch's last row.
-    connection = session.connection()
-    last = connection.execute(
-        select(column)
+    table = model.__table__
+    found = session.execute(
+        select(*table.primary_key, row_bytes(table))
         .where(column < cutoff, *unless_suspended)
         .order_by(column)
-        .offset(BATCH_SIZE - 1)
-        .limit(1)
-    ).scalar()
-    condition = column < cutoff if last is None else column <= last
-    return delete_rows(session, model.__table__, condition, *unless_suspended, skip_locked=True)
+        .limit(BATCH_SIZE)
+        .with_for_update(skip_locked=True)
+    )
+    keys = sorted(tuple(row[:-1]) for row in fit_rows(session, found.all()))
+    BulkDelete(table).defer(session, keys)
+    return len(keys)
 
 
 def delete_rows(
@@ -67,11 +68,12 @@ def delete_rows(
 
 
 def prune_by_id(session: Session, ids: AnySelect, *models: type[Model]) -> int:
-    """Delete the ids that a limited query selects from each table in turn, and return their number.
+    """Delete a batch of the ids that a limited query selects from each table, and return how many.
 
     Every table must have a column with the name of the selected one.
     """
-    found, name = session.scalars(ids).all(), ids.selected_columns[0].name
+    name = ids.selected_columns[0].name
+    found = fit_ids(session, session.scalars(ids).all(), *(m.__table__.c[name] for m in models))
     for model in models if found else ():
         session.execute(delete(model).where(model.__table__.c[name].in_(found)))
     return len(found)

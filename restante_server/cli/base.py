@@ -23,8 +23,9 @@ from sqlalchemy.exc import DBAPIError
 
 from restante.accounts.grants import MAX_REASON_LENGTH
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import Overloaded, RestanteError, ValidationFailed
 from restante.operations.owners import describe_owner
+from restante.storage.failures import error_code
 from restante_server.cli.output import JSON_KEY
 from restante_server.cli.transactions import select_tenant
 from restante_server.cli.usage import SuggestingGroup
@@ -32,6 +33,7 @@ from restante_server.config import SettingsError, warn_about_unknown_variables
 from restante_server.escaping import escape_unprintable
 
 MAX_PAGE_SIZE = 1000
+_REJECTED_BY_GROUP = 3100
 TENANT_HELP = "The tenant's ID or name. Optional while there is only one tenant."
 
 Callback = Callable[..., None]
@@ -71,9 +73,7 @@ class Command(click.Command):
             problems = (f"{_name_parameter(f['pointer'])}: {f['detail']}" for f in field_errors)
             message = "; ".join(problems) or error.detail
         except RestanteError as error:
-            cause = error.__cause__
-            reason = f" The database said: {cause.orig}" if isinstance(cause, DBAPIError) else ""
-            message = escape_unprintable(error.detail + reason, keep="\n")
+            message = escape_unprintable(_describe_error(error), keep="\n")
         except UnicodeEncodeError:
             message = "An argument or a variable is not valid UTF-8."
         except OSError as error:
@@ -96,6 +96,20 @@ class Group(SuggestingGroup):
 def command(name: str | None = None, **options: Any) -> Callable[[Callback], Command]:
     """Create a `Command` for a group that another module defines."""
     return click.command(name, cls=Command, **options)
+
+
+def _describe_error(error: RestanteError) -> str:
+    """Return an error's text, with what an operator needs to know if the database has failed."""
+    lines, cause = [error.detail], error.__cause__
+    if isinstance(cause, DBAPIError):
+        lines[0] += f" The database said: {cause.orig}"
+    if error_code(cause) == _REJECTED_BY_GROUP:
+        lines.append(
+            "If this happens again, raise the group's group_replication_transaction_size_limit."
+        )
+    if isinstance(error, Overloaded):
+        lines.append("The command did not finish. Any steps that it had completed remain.")
+    return "\n".join(lines)
 
 
 def _name_parameter(pointer: str) -> str:

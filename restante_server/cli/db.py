@@ -140,10 +140,13 @@ def db_restore(file: Path, key_file: BinaryIO | None, *, trial: bool, yes: bool)
     with sqlite_files.copy_backup(file, database_file) as restored:
         url = sqlite_files.pop_public_url(restored)
         copy_settings = settings.model_copy(update={"database_url": f"sqlite:///{restored}"})
-        _check_backup_key(copy_settings, key)
+        backup_key = _find_backup_key(copy_settings, key)
         upgrade_schema(copy_settings)
         tenants = sqlite_files.list_tenants(restored)
-        new_key = None if key in _list_present_keys(settings) else key
+        # Without --key-file, a key in RESTANTE_SECRET_KEY is not meant to be written to a file.
+        uses_key_file = key is not None or not settings.secret_keys
+        is_installed = backup_key == _find_installed_key(settings)
+        new_key = backup_key if uses_key_file and not is_installed else None
         with os.fdopen(instance_dir.lock_for_serving(settings.database_file)):
             if database_file.exists():
                 sqlite_files.require_unused(database_file)
@@ -170,11 +173,7 @@ def db_restore(file: Path, key_file: BinaryIO | None, *, trial: bool, yes: bool)
     }
     lines = [f"Restored {database_file} from {file}.", f"Tenants: {_format_names(tenants)}."]
     lines += _describe_replaced_files(settings, kept, has_new_key=new_key is not None)
-    if new_key and settings.secret_keys:
-        print_notice(
-            "RESTANTE_SECRET_KEY is set to another key, with which the server will not start. "
-            "Unset the variable, or set it to the backup's key."
-        )
+    _warn_about_key_variables(settings, backup_key)
     if url:
         lines.append(f"Public URL: {escape_unprintable(url)}")
     print_result(result, *lines, effects)
@@ -377,30 +376,60 @@ def _read_saved_key(key_file: BinaryIO) -> str:
     return key
 
 
-def _check_backup_key(copy_settings: Settings, saved_key: str | None) -> None:
-    """Fail unless the saved key, or else the configured one, belongs to the copy of a backup."""
+def _find_backup_key(copy_settings: Settings, saved_key: str | None) -> str | None:
+    """Return the saved key, or else the configured one that belongs to the copy of a backup.
+
+    Raises:
+        SecretKeyError: The backup needs another key.
+    """
     if saved_key is None:
         try:
-            check_installed_key(copy_settings)
+            keys = check_installed_key(copy_settings).secret_keys
         except SecretKeyError as error:
             message = f"Pass the backup's secret key as --key-file.\n{error.detail}"
             raise SecretKeyError(message) from None
-        return
-    alone = copy_settings.model_copy(update={"secret_key_previous": SecretStr("")})
-    try:
-        check_installed_key(with_secret_key(alone, saved_key))
-    except SecretKeyError:
+        return next((key for key in keys if _accepts_key(copy_settings, key)), None)
+    if not _accepts_key(copy_settings, saved_key):
         raise SecretKeyError(
             "The secret key in --key-file is wrong: the backup was encrypted with a different key. "
             "Pass the key that the server had when the backup was taken."
-        ) from None
+        )
+    return saved_key
 
 
-def _list_present_keys(settings: Settings) -> tuple[str, ...]:
+def _accepts_key(settings: Settings, key: str) -> bool:
+    """Return whether the database opens with this key alone."""
+    alone = settings.model_copy(update={"secret_key_previous": SecretStr("")})
     try:
-        return load_secret_key(settings).secret_keys
+        check_installed_key(with_secret_key(alone, key))
+    except SecretKeyError:
+        return False
+    return True
+
+
+def _find_installed_key(settings: Settings) -> str | None:
+    """Return the key in the key file, which every shell finds. Without a file, the variable counts."""
+    if os.path.lexists(get_key_file(settings)):
+        settings = with_secret_key(settings, "")
+    try:
+        return next(iter(load_secret_key(settings).secret_keys), None)
     except SecretKeyError:  # The file is damaged, or others can read it.
-        return ()
+        return None
+
+
+def _warn_about_key_variables(settings: Settings, backup_key: str | None) -> None:
+    if not settings.secret_keys or backup_key == settings.secret_keys[0]:
+        return
+    if backup_key in settings.secret_keys:
+        print_notice(
+            "The backup needs the key in RESTANTE_SECRET_KEY_PREVIOUS. Keep that variable until "
+            "you have run `restante secrets rotate`."
+        )
+    else:
+        print_notice(
+            "RESTANTE_SECRET_KEY is set to another key, with which the server will not start. "
+            "Unset the variable, or set it to the backup's key."
+        )
 
 
 def _describe_replacement(database_file: Path, tenants: list[str]) -> str:
@@ -438,20 +467,14 @@ def _recover(settings: Settings, *, is_trial: bool) -> tuple[dict[str, Any], str
         last: bytes | None = b""
         while last is not None:
             last = database.run(partial(restore.record_restore, after=last, audit=audit))
-        last, inboxes = b"", 0
-        while last is not None:
-            last, count = database.run(
-                partial(restore.restore_inboxes, after=last, skip_count=restore_log.skip_count)
-            )
-            inboxes += count
-            progress.advance(count)
+        inboxes = restore.restore_inboxes(
+            database, skip_count=restore_log.skip_count, report=progress.advance
+        )
         progress.start_step("Recovering memory, rooms and logins")
-        last = b""
-        while last is not None:
-            last = database.run(partial(restore.restore_memory, after=last))
-        database.run(restore.restore_rooms)
-        ended = database.run(restore.end_logins)
-        database.run(restore.delete_stream_records)
+        restore.restore_memory(database)
+        restore.restore_rooms(database)
+        ended = restore.end_logins(database)
+        restore.delete_stream_records(database)
         new_epoch = database.run(partial(epochs.begin, is_trial=is_trial))
         if not is_trial:
             restore_log.record(new_epoch.id)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
+
+from sqlalchemy.orm import Session
 
 from restante.a2a import retention as a2a_retention
 from restante.auth.oauth.refresh_tokens import prune_families
@@ -26,6 +29,9 @@ from restante.models.stats import InboxHistory, Sample, TenantHistory
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
+from restante.storage.batches import (
+    run_batch,
+)
 from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
@@ -109,31 +115,39 @@ def _delete_batches(job: Job, notifications: NotificationPruner) -> dict[str, in
     retention = timedelta(seconds=job.database.context.limits.retention_seconds)
     ages = job.database.run(_DUE.load_ages)
     deleted: dict[str, int] = {}
+    has_large_rows = False
+
+    def run(work: Callable[[Session], int]) -> int:
+        nonlocal has_large_rows
+        count, was_cut = run_batch(job.database, work)
+        has_large_rows |= was_cut
+        return count
+
     for column, kept in (*EXPIRY_COLUMNS, *((c, retention) for c in EVENT_RETENTION_COLUMNS)):
         name = column.table.name.removeprefix(TABLE_PREFIX)
         deleted.setdefault(name, 0)
         if column in ages and ages[column] >= kept:
-            deleted[name] += job.database.run(partial(prune, column=column, max_age=kept))
+            deleted[name] += run(partial(prune, column=column, max_age=kept))
     has_expired = ages.get(inbox.KeptPayload.expires_at, timedelta.min) >= timedelta(0)
-    payloads = deleted["kept_payload"] = job.database.run(prune_kept_payloads) if has_expired else 0
-    deleted["supersede_key"] = job.database.run(partial(supersede.prune, limit=BATCH_SIZE))
-    deleted["refresh_family"] = job.database.run(prune_families)
-    assignments = deleted["assignment"] = job.database.run(prune_assignments)
-    tasks = deleted["a2a_task"] = job.database.run(a2a_retention.prune_tasks)
+    deleted["kept_payload"] = run(prune_kept_payloads) if has_expired else 0
+    deleted["supersede_key"] = run(partial(supersede.prune, limit=BATCH_SIZE))
+    deleted["refresh_family"] = run(prune_families)
+    assignments = deleted["assignment"] = run(prune_assignments)
+    tasks = deleted["a2a_task"] = run(a2a_retention.prune_tasks)
     for column, prune_rows in _WITH_DEPENDENT_ROWS.items():
         is_due = column in ages and ages[column] >= retention
         name = column.table.name.removeprefix(TABLE_PREFIX)
-        deleted[name] = job.database.run(prune_rows) if is_due else 0
+        deleted[name] = run(prune_rows) if is_due else 0
     has_old_jobs = ages.get(BulkJob.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
-    deleted["bulk_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
-    deleted["notification"] = job.database.run(notifications.run)
-    deleted["self_test"] = job.database.run(prune_self_tests)
+    deleted["bulk_job"] = run(remaining.prune_jobs) if has_old_jobs else 0
+    deleted["notification"] = run(notifications.run)
+    deleted["self_test"] = run(prune_self_tests)
     if ages.get(inbox.LeaseLapse.report_at, timedelta.min) >= timedelta(0):
         job.database.run(report_overdue_quarantines)
-    deleted["node"] = job.database.run(prune_nodes)
+    deleted["node"] = run(prune_nodes)
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
-        or payloads > 0  # Large steps make their batch smaller.
+        or has_large_rows
         or assignments >= PRUNE_BATCH_SIZE
         or deleted["bulk_job"] >= remaining.PRUNE_BATCH_SIZE
         or tasks >= a2a_retention.BATCH_SIZE

@@ -15,6 +15,7 @@ from restante.coordination.memory_changes import (
 from restante.errors import RestanteError
 from restante.inbox.events.archive_pruning import BATCH_SIZE, prune_archive
 from restante.inbox.state import retention
+from restante.storage.batches import run_batch
 from restante_server.jobs.base import Job, JobResult, log_failure
 
 INBOXES_PER_PASS = 50
@@ -49,9 +50,11 @@ def apply_retention(job: Job) -> JobResult:
             log_failure(message, "retention_failed", error, recipient=recipient_id.hex())
     pruned = _prune_archive(job, recipients)
     is_last_page = len(recipients) < INBOXES_PER_PASS
-    scheduled = job.database.run(retention.prune_scheduled) if is_last_page else 0
+    scheduled, was_cut = (
+        run_batch(job.database, retention.prune_scheduled) if is_last_page else (0, False)
+    )
     deleted_tombstones = _delete_tombstones(job) if is_last_page else 0
-    has_backlog |= pruned >= MAX_PRUNED_PER_PASS or scheduled >= retention.BATCH_SIZE
+    has_backlog |= pruned >= MAX_PRUNED_PER_PASS or scheduled >= retention.BATCH_SIZE or was_cut
     has_backlog |= deleted_tombstones >= INBOXES_PER_PASS
     if not has_backlog:
         job.cursor = b"" if is_last_page else recipients[-1]
@@ -71,7 +74,7 @@ def _prune_archive(job: Job, recipients: Sequence[bytes]) -> int:
     while recipients and total < MAX_PRUNED_PER_PASS:
         deleted = job.database.run(partial(prune_archive, recipient_ids=recipients))
         total += deleted
-        if not deleted:  # Events with many steps make a batch smaller.
+        if not deleted:  # Large events make a batch smaller.
             break
     return total
 

@@ -26,9 +26,9 @@ def manager(world: World) -> Caller:
 
 
 def restore(world: World) -> None:
-    world.state.database.run(partial(restore_inboxes, after=b""))
-    world.state.database.run(partial(restore_memory, after=b""))
-    world.state.database.run(restore_rooms)
+    restore_inboxes(world.state.database)
+    restore_memory(world.state.database)
+    restore_rooms(world.state.database)
 
 
 def create_room(member: Caller) -> str:

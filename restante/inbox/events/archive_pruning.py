@@ -12,7 +12,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox.events import steps
+from restante.inbox.events.batch_size import fit_events
 from restante.models.inbox import (
     ArchivedEvent,
     EventCopy,
@@ -55,8 +55,9 @@ def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
         .order_by(ArchivedEvent.recipient_id, ArchivedEvent.archived_at)
         .limit(BATCH_SIZE)
     ).all()
-    if event_ids := steps.fit_batch(session, oldest):
+    tables = (ArchivedEvent.__table__, *SIDE_TABLES)
+    if event_ids := fit_events(session, oldest, *tables):
         # The event goes first. That waits for a transaction that is adding to its side tables.
-        for table in (ArchivedEvent.__table__, *SIDE_TABLES):
+        for table in tables:
             delete_rows(session, table, table.c.event_id.in_(sorted(event_ids)))
     return len(event_ids)

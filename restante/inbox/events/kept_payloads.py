@@ -14,9 +14,10 @@ from sqlalchemy import bindparam, insert, select
 from sqlalchemy.orm import Session
 
 from restante.inbox.events import steps
+from restante.inbox.events.batch_size import fit_events
 from restante.inbox.events.rows import IS_LISTED, join_content, select_by_pk
 from restante.lifecycle import EventRow
-from restante.models.inbox import EventContent, InboxEvent, KeptPayload
+from restante.models.inbox import EventContent, EventStep, InboxEvent, KeptPayload
 from restante.models.types import Instant
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -60,9 +61,8 @@ def prune_kept_payloads(session: Session) -> int:
         KeptPayload.expires_at < database_now(session), not_suspended(KeptPayload)
     )
     batch = expired.order_by(KeptPayload.expires_at).limit(BATCH_SIZE)
-    event_ids = steps.fit_batch(
-        session, session.scalars(batch.with_for_update(skip_locked=True)).all()
-    )
+    locked = session.scalars(batch.with_for_update(skip_locked=True)).all()
+    event_ids = fit_events(session, locked, KeptPayload.__table__, EventStep.__table__)
     _DELETE.defer(session, [(event_id,) for event_id in sorted(event_ids)])
     steps.drop_results(session, event_ids)
     return len(event_ids)

@@ -19,12 +19,11 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, case, func, select
+from sqlalchemy import bindparam, case, select
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_FAILURE_RECORDS, MAX_STEP_BYTES, MAX_STEPS
 from restante.errors import PayloadTooLarge, RestanteError, ValidationFailed
-from restante.inbox.events.page_size import fit_page
 from restante.inbox.events.publication import hash_key
 from restante.lifecycle import EventRow
 from restante.models.inbox import EventStep, KeptPayload
@@ -33,7 +32,7 @@ from restante.storage.statements import BulkInsert, BulkUpdate, CompiledStatemen
 KEPT_GENERATION = 0
 """The `generation` of a row that a resent event has kept from its original."""
 MAX_NAME_LENGTH = 100
-_ROW_BYTES = 200
+ROW_BYTES = 200
 """The allowance for a row's name and its other small values."""
 _EARLIEST = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
 _RECORD_PREFIX = "restante:caught-errors-"
@@ -110,7 +109,7 @@ def has_rows(event: EventRow) -> bool:
 def estimate_size(event: EventRow) -> int:
     """Return the most bytes that steps and answers add to a claimed event."""
     copies = 1 if event.question_id is None else 2  # `answer` repeats one of the `answers`.
-    return copies * event.step_bytes + (event.steps + event.asks) * _ROW_BYTES
+    return copies * event.step_bytes + (event.steps + event.asks) * ROW_BYTES
 
 
 def is_saved(session: Session, event: EventRow, step: Step) -> bool:
@@ -241,16 +240,6 @@ def drop_results(session: Session, event_ids: Collection[bytes]) -> None:
     if event_ids:
         keys = _NOT_KEPT.rows(session, {"events": sorted(event_ids)})
         _DROP.defer(session, [(key, ()) for key in sorted(keys)])
-
-
-def fit_batch(session: Session, event_ids: Sequence[bytes]) -> list[bytes]:
-    """Return the leading events whose steps are small enough to delete in one transaction."""
-    if not event_ids:
-        return []
-    query = select(EventStep.event_id, func.sum(EventStep.size + _ROW_BYTES))
-    query = query.where(EventStep.event_id.in_(event_ids)).group_by(EventStep.event_id)
-    sizes = {event_id: int(size) for event_id, size in session.execute(query)}
-    return fit_page(event_ids, lambda event_id: sizes.get(event_id, 0))
 
 
 def _hash_name(name: str) -> bytes:

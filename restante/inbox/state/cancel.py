@@ -22,6 +22,7 @@ from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import indexes, lapses, lookup
+from restante.inbox.events.batch_size import PAYLOAD_TABLES, fit_events
 from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import locks, transitions
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
@@ -126,6 +127,7 @@ def cancel_for_removal(
         unreported = lapses.list_unreported(session, recipient_id)[:limit]
         transitions.report_quarantines(session, unreported)
         return 0 if unreported else None
+    event_ids = fit_events(session, event_ids, *PAYLOAD_TABLES)
     locked, note = locks.lock_by_id(session, event_ids), lifecycle.RECIPIENT_REMOVED
     return len(transitions.apply_trigger(session, locked, Trigger.REMOVE, note=note, actor=actor))
 

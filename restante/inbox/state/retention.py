@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox.events import indexes, page_size, steps
+from restante.inbox.events.batch_size import fit_events
 from restante.inbox.events.rows import select_by_pk
 from restante.inbox.state import locks, ordering, transitions
 from restante.inbox.state.append import lock_inboxes
@@ -28,7 +29,17 @@ from restante.lifecycle import (
     effective_state,
 )
 from restante.models.accounts import Tenant
-from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventContent,
+    EventStep,
+    Inbox,
+    InboxEvent,
+    ScheduledEvent,
+)
+from restante.storage.batches import (
+    fit_ids,
+)
 from restante.storage.clock import database_now
 from restante.storage.loading import insert_many
 from restante.storage.prune import delete_rows, retention_cutoff
@@ -139,9 +150,9 @@ def archive(session: Session, recipient_id: bytes) -> int:
     ).all()
     if not candidates:
         return 0
-    candidates = candidates[
-        : _count_fitting(session, recipient_id, [row.sequence_number for row in candidates])
-    ]
+    event_ids = [row.event_id for row in candidates]
+    fitting = fit_events(session, event_ids, EventContent.__table__, EventStep.__table__)
+    candidates = candidates[: len(fitting)]
     keys = ordering.lock_keys(session, ordering.key_ids(candidates))
     free = locks.lock_without_waiting(session, candidates)
     pending = locks.lock_rows(session, [row for row in free if row.state not in FINAL_STATES])
@@ -171,9 +182,9 @@ def prune_scheduled(session: Session) -> int:
         .limit(BATCH_SIZE)
         .with_for_update(skip_locked=True)
     ).all()
-    if rows:
+    event_ids = fit_ids(session, [row.event_id for row in rows], ScheduledEvent.event_id)
+    if rows := rows[: len(event_ids)]:
         insert_many(session, ArchivedEvent, [_build_archive_row(row, now) for row in rows])
-        event_ids = [row.event_id for row in rows]
         delete_rows(session, ScheduledEvent.__table__, ScheduledEvent.event_id.in_(event_ids))
     return len(rows)
 
@@ -224,19 +235,6 @@ def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Select[int
         .order_by(InboxEvent.sequence_number)
         .limit(BATCH_SIZE)
     )
-
-
-def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]) -> int:
-    """Return how many of these events, from the first, have at most one page of content."""
-    content = EventContent
-    size = page_size.stored_size(*(getattr(content, name) for name in page_size.CONTENT_COLUMNS))
-    sizes = (
-        select(content.sequence_number, size, InboxEvent.step_bytes)
-        .join_from(InboxEvent, content, indexes.is_event_of(content.__table__))
-        .where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
-    )
-    rows = page_size.iter_sizes(session, sizes, content.sequence_number, len(numbers))
-    return max(1, len(page_size.fit_page(rows, lambda row: row.size + row.step_bytes)))
 
 
 def _keeps_pending_events(session: Session, recipient_id: bytes, resumed_after: datetime) -> bool:

@@ -202,11 +202,8 @@ class MemorySyncMachine(RuleBasedStateMachine):
         assert self.backup is not None
         copy(self.backup, self.file)
         self.world.pass_time(1.0)
-        run = self.world.state.database.run
-        for verb in (lambda s, a: restore_inboxes(s, a)[0], restore_memory):
-            last: bytes | None = b""
-            while last is not None:
-                last = run(lambda s, v=verb, a=last: v(s, a))
+        restore_inboxes(self.world.state.database)
+        restore_memory(self.world.state.database)
         self.sign_in(1.0)
 
     @rule(process_index=PROCESS_INDEX)

@@ -30,7 +30,7 @@ THEFT = "someone may have used a copy"
 
 def restore(world: World) -> None:
     world.state.database.run(partial(record_restore, after=b"", audit=IN_PROCESS))
-    world.state.database.run(end_logins)
+    end_logins(world.state.database)
 
 
 @pytest.mark.parametrize(("audience", "idle_days"), [(Audience.API, 60), (Audience.MCP, 6)])

@@ -82,7 +82,7 @@ def test_code_stops_working(world: World, client: McpClient, alice: Caller, caus
         approver = run(lambda s: s.execute(select(Member.member_id)).scalar_one())
         run(lambda s: revoke_approved_logins(s, approver, audit=IN_PROCESS))
     else:
-        run(end_logins)
+        end_logins(world.state.database)
     assert get_oauth_error(client.redeem(code)) == (400, "invalid_grant")
 
 

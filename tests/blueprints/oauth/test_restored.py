@@ -30,17 +30,17 @@ from tests.blueprints.support.tokens import read_inbox
 def test_restore_ends_logins_and_refresh_tokens(login: Login) -> None:
     begun = login.log_in()
     old, newest = begun.refresh_token, login.child(begun.refresh_token)
-    assert login.run(end_logins).logins == 1
+    assert end_logins(login.world.state.database).logins == 1
     for token in (newest, old):
         assert login.refresh(token) is None
     assert login.audited("refresh.reuse") == 0  # not reported as token theft
-    assert login.run(end_logins) == EndedLogins(0, 0)
+    assert end_logins(login.world.state.database) == EndedLogins(0, 0)
     assert isinstance(login.log_in(), LoginGrant)
 
 
 def test_restore_keeps_client_secrets_valid(login: Login) -> None:
     token = login.bob.signed_in().token
-    login.run(end_logins)
+    end_logins(login.world.state.database)
     assert read_inbox(login.world, token).status_code == 200
     assert login.bob.signed_in().token
 
@@ -48,7 +48,7 @@ def test_restore_keeps_client_secrets_valid(login: Login) -> None:
 def test_restore_invalidates_pending_and_approved_device_codes(login: Login) -> None:
     waits, approved = login.start(), login.start()
     assert login.approve(approved.user_code)
-    login.run(end_logins)
+    end_logins(login.world.state.database)
     assert login.approve(waits.user_code) is None
     for started in (waits, approved):
         assert login.poll(started.device_code) is DevicePollError.INVALID
@@ -63,7 +63,7 @@ def test_restore_ends_member_sessions_and_sign_in_links(login: Login) -> None:
     used, link = (login.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)) for _ in range(2))
     cookie = login.run(lambda s: sign_in_by_link(s, used, audit=IN_PROCESS))
     assert login.run(lambda s: resume_session(s, cookie))
-    assert login.run(end_logins).sessions == 1
+    assert end_logins(login.world.state.database).sessions == 1
     assert login.run(lambda s: resume_session(s, cookie)) is None
     refused = login.run(lambda s: consume_link(s, link))
     assert isinstance(refused, LinkRejected)
@@ -99,7 +99,7 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
         )
 
     login.run(fill)
-    login.run(end_logins)
+    end_logins(login.world.state.database)
     for table in (SubscribeTicket.__table__, OidcTransaction.__table__):
         counted = select(func.count()).select_from(table)
         assert login.run(lambda s, c=counted: s.execute(c).scalar()) == 0

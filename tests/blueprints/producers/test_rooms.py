@@ -75,12 +75,12 @@ def test_post_numbers_are_not_reused_after_a_restore(
     kept = post(alice, room)
     # The number that Bob had read up to after the backup was taken.
     lost = kept["number"] + 3
-    world.state.database.run(restore_rooms)
+    restore_rooms(world.state.database)
     again = post(alice, room)["number"]
     assert lost < again < 2**53
     reported = bob.get(f"rooms/{room['room_id']}/posts?after={lost}").json
     assert [p["number"] for p in reported["posts"]] == [again]
-    world.state.database.run(restore_rooms)
+    restore_rooms(world.state.database)
     assert post(alice, room)["number"] > again + 1
 
 

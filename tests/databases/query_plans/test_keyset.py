@@ -110,8 +110,7 @@ def assert_constant(costs: list[int]) -> None:
 
 
 def test_late_batch_of_a_copy(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copy, "BATCH_SIZE", BATCH_SIZE)
-    monkeypatch.setattr(copy, "BLOB_BATCH_SIZE", BATCH_SIZE)
+    monkeypatch.setattr("restante.storage.batches.RANGE_ROWS", BATCH_SIZE)
     publish_all(inbox)
     for model in (EventContent, InboxEvent, PublicationKey):
         table = model.__table__

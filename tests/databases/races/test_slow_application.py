@@ -184,7 +184,7 @@ def test_completed_head_raises_no_alarm(inbox: AgentInbox) -> None:
 def test_restore_skips_fences_behind_a_completed_head(inbox: AgentInbox) -> None:
     inbox.publish(ordering_key="k")
     next_id = ack_while_key_is_locked(inbox, inbox.take_one())
-    inbox.run(lambda session: restore_inboxes(session, b""))
+    restore_inboxes(inbox.database)
     taken = inbox.take_one()
     assert taken.id == next_id
     assert taken.json["fence"] > SKIP_SIZE

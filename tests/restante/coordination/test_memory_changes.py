@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from unittest.mock import DEFAULT, Mock, patch
+
 import pytest
 from sqlalchemy import select, update
 
 from restante.coordination import memory_changes
 from restante.coordination.memory_changes import advance_oldest_revision, delete_tombstones
 from restante.errors import CursorGone, InsufficientScope
-from restante.models.coordination import AgentMemory
+from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.operations.restore import restore_memory
 from restante.permissions.scopes import ScopeAction
+from restante.storage import batches
 from restante.storage.numbering import SKIP_SIZE
 from tests.restante.coordination.memory_helpers import (
     delete,
@@ -25,10 +28,21 @@ from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.support.jobs import make_job
 
 
-def restore(inbox: AgentInbox) -> None:
-    last: bytes | None = b""
-    while last is not None:
-        last = inbox.run(lambda s, after=last: restore_memory(s, after))
+def test_interrupted_restore_advances_each_revision_once(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = [put(inbox, key).version for key in "abcd"]
+    monkeypatch.setattr(batches, "RANGE_ROWS", 1)
+    change = Mock(side_effect=[DEFAULT, DEFAULT, KeyboardInterrupt], wraps=batches.change_rows)
+    with patch.object(batches, "change_rows", change), pytest.raises(KeyboardInterrupt):
+        restore_memory(inbox.database)
+
+    restore_memory(inbox.database)
+
+    revisions = set(inbox.run(lambda s: s.scalars(select(MemoryEntry.revision)).all()))
+    assert len(revisions) == len(old)
+    assert min(revisions) > max(old) + 10**9
+    assert max(revisions) < put(inbox, "e").version
 
 
 def test_empty_memory_has_no_changes(inbox: AgentInbox) -> None:
@@ -174,7 +188,7 @@ def test_versions_do_not_repeat_after_a_restore(inbox: AgentInbox, tenant: Tenan
     put(inbox, "a")
     put(inbox, "b", 2)
     never = make_memory_agent(tenant)  # in the backup nothing was ever written for it
-    restore(inbox)
+    restore_memory(inbox.database)
     at = since(inbox).revision
     assert SKIP_SIZE < at < 2**53
     for agent, cursors in ((inbox, (0, 1, 2, 3)), (never, (0, 1, 5))):
@@ -184,7 +198,7 @@ def test_versions_do_not_repeat_after_a_restore(inbox: AgentInbox, tenant: Tenan
     assert entry_tuples(since(inbox).entries) == [("a", b"1", at - 1), ("b", b"2", at)]
     assert put(inbox, "c").version == at + 1
     assert put(never, "c").version > SKIP_SIZE
-    restore(inbox)
+    restore_memory(inbox.database)
     assert put(inbox, "d").version > at + 2
 
 
@@ -194,15 +208,15 @@ def test_restoring_a_backup_twice_does_not_reuse_versions(
 ) -> None:
     put(inbox, "a")
     if restored:  # the backup was made after another restore
-        restore(inbox)
+        restore_memory(inbox.database)
         pass_time(inbox.database, 1)
     rows = inbox.run(lambda s: s.execute(select(AgentMemory.__table__)).mappings().all())
-    restore(inbox)
+    restore_memory(inbox.database)
     first = put(inbox, "b").version
     # the backup again, a second later
     inbox.run(lambda s: s.execute(update(AgentMemory).values(dict(rows[0]))))
     pass_time(inbox.database, 1)
-    restore(inbox)
+    restore_memory(inbox.database)
     with pytest.raises(CursorGone):
         since(inbox, first)
     assert put(inbox, "b").version > first + 100

@@ -158,8 +158,7 @@ def test_interrupted_copy_blocks_serving_and_resumes(
     source_database: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(source_database)
-    monkeypatch.setattr(copying, "BATCH_SIZE", 2)
-    monkeypatch.setattr(copying, "BLOB_BATCH_SIZE", 2)
+    monkeypatch.setattr("restante.storage.batches.RANGE_ROWS", 2)
     inbox = make_tenant(source_database).agent()
     for _ in range(5):
         inbox.publish()

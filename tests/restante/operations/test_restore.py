@@ -16,16 +16,6 @@ from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 pytestmark = pytest.mark.quick
 
 
-def restore(inbox: AgentInbox) -> int:
-    done, after = 0, b""
-    while True:
-        last, number = inbox.run(lambda s, a=after: restore_inboxes(s, a))
-        done += number
-        if last is None:
-            return done
-        after = last
-
-
 def test_old_cursors_claims_and_fences_are_refused(inbox: AgentInbox, tenant: Tenant) -> None:
     tenant.agent()
     inbox.publish(ordering_key="k", backoff=(0.0, 0.0))
@@ -34,7 +24,7 @@ def test_old_cursors_claims_and_fences_are_refused(inbox: AgentInbox, tenant: Te
     held = inbox.take(limit=2)
     inbox.ack(held[1])
     epoch = inbox.inbox_row().epoch
-    assert restore(inbox) == 2
+    assert restore_inboxes(inbox.database) == 2
     row = inbox.inbox_row()
     assert (row.head, row.oldest_cursor) == (3 + SKIP_SIZE, 3 + SKIP_SIZE)
     assert row.epoch != epoch
@@ -61,7 +51,7 @@ def test_restored_event_continues_after_its_steps(inbox: AgentInbox) -> None:
     inbox.publish(backoff=(0.0, 0.0))
     held = inbox.take_one()
     inbox.renew(held, step=Step("draft", b"1"))
-    restore(inbox)
+    restore_inboxes(inbox.database)
     with pytest.raises(StaleClaim):
         inbox.renew(held, step=Step("late", b"2"))
     pass_time(inbox.database, 1)
@@ -70,7 +60,7 @@ def test_restored_event_continues_after_its_steps(inbox: AgentInbox) -> None:
 
 def test_pending_events_below_the_floor_are_claimable(inbox: AgentInbox) -> None:
     event = inbox.publish().event_id
-    restore(inbox)
+    restore_inboxes(inbox.database)
     assert inbox.page().events == []
     assert inbox.take_one().id == event
 
@@ -80,7 +70,7 @@ def test_retention_keeps_recent_events_below_the_new_floor(inbox: AgentInbox) ->
     pending = inbox.publish().event_id
     done = inbox.publish(priority=1).event_id
     inbox.ack(inbox.take_one())
-    restore(inbox)
+    restore_inboxes(inbox.database)
     assert inbox.retain() == 0
     pass_time(inbox.database, days=31)
     set_rules(inbox.database, retention_keeps_unsettled=True)
@@ -91,7 +81,7 @@ def test_retention_keeps_recent_events_below_the_new_floor(inbox: AgentInbox) ->
 
 
 def test_new_ordering_key_fence_starts_above_lost_range(inbox: AgentInbox) -> None:
-    restore(inbox)
+    restore_inboxes(inbox.database)
     inbox.publish(ordering_key="first used in the lost time")
     assert inbox.take_one().json["fence"] > SKIP_SIZE
 
@@ -101,8 +91,8 @@ def test_ordering_sequence_skips_lost_range(inbox: AgentInbox, in_backup: int) -
     if in_backup:
         inbox.publish(ordering_key="k")
         inbox.ack(inbox.take_one())
-    restore(inbox)
-    restore(inbox)
+    restore_inboxes(inbox.database)
+    restore_inboxes(inbox.database)
     inbox.publish(ordering_key="k")
     assert inbox.take_one().json["ordering_sequence"] == in_backup + 2 * SKIP_SIZE + 1
 
@@ -110,7 +100,7 @@ def test_ordering_sequence_skips_lost_range(inbox: AgentInbox, in_backup: int) -
 def test_skipped_positions_do_not_count_as_settled_events(inbox: AgentInbox) -> None:
     event_id = inbox.publish(ordering_key="k").event_id
     inbox.reject(inbox.take_one())
-    restore(inbox)
+    restore_inboxes(inbox.database)
     assert not inbox.run(lambda s: select_by_ids(s, inbox.tenant.id, [event_id], to_run=True)).late
     inbox.redrive(event_id)
     inbox.reject(inbox.take_one())
@@ -124,6 +114,6 @@ def test_scheduled_event_generation_skips_lost_range(
     inbox: AgentInbox,
 ) -> None:
     inbox.publish(delay_seconds=60)
-    restore(inbox)
+    restore_inboxes(inbox.database)
     pass_time(inbox.database, 61)
     assert inbox.take_one().generation == SKIP_SIZE + 1

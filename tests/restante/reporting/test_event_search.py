@@ -151,7 +151,7 @@ def test_events_on_both_sides_of_a_restore_are_found(
     database: TestDatabase, inbox: AgentInbox
 ) -> None:
     before = inbox.publish().event_id
-    inbox.run(lambda session: restore_inboxes(session, b""))
+    restore_inboxes(inbox.database)
     after = inbox.publish().event_id
     assert find(inbox) == [after, before]
     assert find(inbox, recipient_id=inbox.id) == [after, before]

@@ -357,6 +357,42 @@ def test_restore_says_that_the_variable_hides_the_restored_key(installed: DataFo
     installed.succeed("agent list")
 
 
+@pytest.mark.parametrize(
+    ("option", "key", "previous"),
+    [
+        ("--key-file old.key", "", SECRET_KEY),
+        ("--key-file old.key", OTHER_KEY, SECRET_KEY),
+        ("--key-file old.key", SECRET_KEY, ""),
+        ("", "", SECRET_KEY),
+    ],
+    ids=["previous", "both-variables", "variable", "no-option"],
+)
+def test_restore_installs_a_key_that_only_this_shell_has(
+    installed: DataFolder, option: str, key: str, previous: str
+) -> None:
+    installed.write_key(OTHER_KEY)
+    (installed.path / "old.key").write_text(SECRET_KEY)
+
+    output = installed.succeed(f"db restore backup.db --yes {option}", key, previous)
+
+    assert "worker" in installed.succeed("agent list")
+    assert installed.key_file.with_name("secret.key.replaced-1").read_text() == OTHER_KEY
+    assert "will not start" not in output
+
+
+def test_restore_keeps_a_key_file_that_fits(installed: DataFolder) -> None:
+    installed.write_key(SECRET_KEY)
+    for option in "", "--key-file instance/secret.key":
+        output = installed.succeed(f"db restore backup.db --yes {option}", previous=OTHER_KEY)
+        assert "secret.key" not in output
+
+
+def test_restore_says_that_the_backup_needs_the_previous_variable(installed: DataFolder) -> None:
+    output = installed.succeed("db restore backup.db --yes", OTHER_KEY, SECRET_KEY)
+    assert "secrets rotate" in output
+    assert not installed.key_file.exists()
+
+
 def test_reset_refuses_a_key_that_works(installed: DataFolder) -> None:
     assert "nothing to reset" in installed.refuse("secrets reset --yes", SECRET_KEY)
 

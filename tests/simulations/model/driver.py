@@ -467,7 +467,7 @@ class Driver:
 
     def restore(self) -> None:
         """Restore a backup that lacks nothing, and wait out the random backoff of its leases."""
-        self._run(restore_inboxes, b"")
+        restore_inboxes(self.database)
         self.pass_time(TICK)
 
     def set_on_quarantine(self, policy: str) -> None:

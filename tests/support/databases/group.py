@@ -160,6 +160,7 @@ def start_group(
     folder: Path,
     *,
     options: Sequence[str] = (),
+    size: int = SIZE,
     durable: bool = True,
     between: Callable[[int], int] = int,
 ) -> Group:
@@ -168,7 +169,7 @@ def start_group(
     `between` maps a member's port to the port that the other members connect to.
     """
     mysql.ensure()
-    ports = [free_port() for _ in range(SIZE)]
+    ports = [free_port() for _ in range(size)]
     reached = [between(port) for port in ports]
     name = str(uuid.uuid4())
     group = Group([])

@@ -8,8 +8,9 @@ names its rows by primary key, so it never meets a row that the application has 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import takewhile
+from typing import Any, NamedTuple
 
 from restante_agent.outbox.database import Database, InvalidRowText, to_bytes, to_datetime
 from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL
@@ -17,6 +18,8 @@ from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL
 MAIN_QUEUE = ""
 MAX_IDS = 999
 """The most ids in one statement. MariaDB turns a longer list into a join, which may scan."""
+MAX_WRITE_BYTES = 4 * 1024 * 1024
+"""The size of the rows that one statement changes. A MySQL group rejects a large transaction."""
 
 
 class Head(NamedTuple):
@@ -107,22 +110,17 @@ class Queues:
         exclusion = f"AND id NOT IN ({_join(skip)})" if skip else ""
         # With `queue = :queue`, PostgreSQL may walk the primary key through all the sent rows.
         candidates = self._database.fetch(
-            f"SELECT id, queue, {self._dialect.size} FROM {self._by_queue} "
+            f"SELECT id, queue, {self._dialect.size} AS size FROM {self._by_queue} "
             f"WHERE queue >= :queue {exclusion} ORDER BY queue, id LIMIT :max_rows",
             queue=queue,
             max_rows=max_rows,
         )
-        ids: list[int] = []
-        for row_id, row_queue, size in candidates:
-            if row_queue != queue:
-                break
-            max_bytes -= size
-            if ids and max_bytes < 0:
-                break
-            ids.append(row_id)
-        if not ids:
+        own = list(takewhile(lambda row: row.queue == queue, candidates))
+        if not own:
             return Page()
-        return Page(self._read_rows(ids), is_full=len(ids) == max_rows or max_bytes < 0)
+        ids = next(_split_ids(own, max_bytes))
+        is_full = len(ids) == max_rows or sum(row.size for row in own) > max_bytes
+        return Page(self._read_rows(ids), is_full)
 
     def _read_rows(self, ids: Sequence[int]) -> list[StoredRow]:
         """Read rows. One with invalid text is read as bytes, so that it can become a poison row."""
@@ -174,15 +172,17 @@ class Queues:
         ((last_id,),) = self._database.fetch(f"SELECT COALESCE(MAX(id), 0) FROM {self._table}")
         after, count = 0, 0
         while rows := self._database.fetch(
-            f"SELECT id FROM {self._by_id} WHERE id > {after:d} AND id <= {last_id:d} "
+            f"SELECT id, {self._dialect.size} AS size FROM {self._by_id} "
+            f"WHERE id > {after:d} AND id <= {last_id:d} "
             f"AND sent_at >= {self._dialect.later} ORDER BY id LIMIT {MAX_IDS}",
             seconds=-max_age_seconds,
         ):
-            count += self._database.execute(
-                f"UPDATE {self._by_id} SET sent_at = NULL, queue = :queue, attempts = 0 "
-                f"WHERE {_match_ids([row.id for row in rows])} AND sent_at IS NOT NULL",
-                queue=MAIN_QUEUE,
-            )
+            for ids in _split_ids(rows, MAX_WRITE_BYTES):
+                count += self._database.execute(
+                    f"UPDATE {self._by_id} SET sent_at = NULL, queue = :queue, attempts = 0 "
+                    f"WHERE {_match_ids(ids)} AND sent_at IS NOT NULL",
+                    queue=MAIN_QUEUE,
+                )
             after = rows[-1].id
         return count
 
@@ -204,21 +204,21 @@ class Queues:
     def prune(self, retention_seconds: float) -> int:
         """Delete up to `MAX_IDS` rows that were sent before the retention. Return their number."""
         rows = self._database.fetch(
-            f"SELECT id FROM {self._use_index(f'{self._table}_sent_at')} "
+            f"SELECT id, {self._dialect.size} AS size "
+            f"FROM {self._use_index(f'{self._table}_sent_at')} "
             f"WHERE sent_at <= {self._dialect.later} ORDER BY sent_at LIMIT {MAX_IDS}",
             seconds=-retention_seconds,
         )
-        if rows and self._dialect is MYSQL:
-            # A DELETE with IN may scan despite the hint, and then waits for uncommitted rows.
-            ids = " UNION ALL ".join(f"SELECT {row.id:d} AS old_id" for row in rows)
-            self._database.execute(
-                f"DELETE {self._table} FROM ({ids}) AS ids STRAIGHT_JOIN {self._by_id} ON id = old_id"
-            )
-        elif rows:
-            self._database.execute(
-                f"DELETE FROM {self._table} WHERE {_match_ids([row.id for row in rows])}"
-            )
+        for ids in _split_ids(rows, MAX_WRITE_BYTES):
+            self._database.execute(self._build_delete(ids))
         return len(rows)
+
+    def _build_delete(self, ids: Sequence[int]) -> str:
+        if self._dialect is not MYSQL:
+            return f"DELETE FROM {self._table} WHERE {_match_ids(ids)}"
+        # A DELETE with IN may scan despite the hint, and then waits for uncommitted rows.
+        listed = " UNION ALL ".join(f"SELECT {row_id:d} AS old_id" for row_id in ids)
+        return f"DELETE {self._table} FROM ({listed}) AS ids STRAIGHT_JOIN {self._by_id} ON id = old_id"
 
     def fetch_status(self) -> Status:
         """Count the unsent and the poison rows, and measure the age of the oldest unsent row."""
@@ -233,6 +233,20 @@ class Queues:
     def _use_index(self, index: str) -> str:
         """Return the table for a statement. MySQL would scan, and so lock, all of a small table."""
         return f"{self._table} FORCE INDEX ({index})" if self._dialect is MYSQL else self._table
+
+
+def _split_ids(rows: Iterable[Any], max_bytes: int) -> Iterator[list[int]]:
+    """Yield the ids of rows with an `id` and a `size` in batches. Only a single row can be larger."""
+    ids: list[int] = []
+    total = 0
+    for row in rows:
+        total += row.size
+        if ids and total > max_bytes:
+            yield ids
+            ids, total = [], row.size
+        ids.append(row.id)
+    if ids:
+        yield ids
 
 
 def _match_ids(ids: Sequence[int]) -> str:

@@ -227,7 +227,7 @@ def test_refusal_of_a_login_names_the_restore_that_ended_it(world: World, bob: C
     world.state.database.run(lambda s: s.execute(own_credentials.values(kind=DEVICE)))
     add_login(world, bob, 5, 0)
     world.state.database.run(partial(record_restore, after=b"", audit=IN_PROCESS))
-    world.state.database.run(end_logins)
+    end_logins(world.state.database)
     assert bob.post("A/inbox/claim").status_code == 401
     notice = read_notice(signed_in(world, email="new@example.com"), bob)
     assert "its login has ended. It ended because the database was restored." in notice
