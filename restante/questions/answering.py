@@ -8,6 +8,7 @@ cancels it. The event id therefore ties an answer to the payload that the person
 from __future__ import annotations
 
 import hashlib
+import unicodedata
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -18,7 +19,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import load_agent
-from restante.accounts.redaction import TOKEN
+from restante.accounts.redaction import TOKEN, iter_token_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.context import context
@@ -57,6 +58,7 @@ from restante.questions.payload import (
     edit_fields,
     encode_string,
     parse_question,
+    read_answer_value,
 )
 from restante.storage.clock import database_now
 
@@ -125,7 +127,8 @@ class Question:
 
     Attributes:
         envelope: The event's `type`, `project`, `producer` and other fixed fields.
-        content: The question, or None if the payload has been deleted.
+        payload: The JSON text of the question, or None if it has been deleted.
+        content: The parts of that payload.
         answer_value: The JSON text of the answer's `value`, if there is an answer.
     """
 
@@ -136,6 +139,7 @@ class Question:
     conversation_id: str
     available_at: datetime
     expires_at: datetime | None
+    payload: bytes | None
     content: QuestionContent | None
     answer: Answer | None
     answer_value: bytes | None
@@ -160,6 +164,8 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
     row, payload, envelope = event.row, event.row.payload, orjson.loads(event.row.envelope)
     if event.state is State.COMPLETED:
         payload = load_kept_payload(session, event.event_id)
+    if payload == b"null":  # An erased scheduled event has this payload.
+        payload = None
     recorded = find_answer(session, event.event_id) if row.result else None
     return Question(
         public_id=encode_id(Prefix.EVENT, event.event_id),
@@ -169,10 +175,10 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
         conversation_id=get_conversation_id(session, event.event_id, envelope),
         available_at=row.not_before or row.available_at,
         expires_at=retention.find_expiry(session, row),
-        # An erased scheduled event has the payload `null`.
-        content=None if payload in (None, b"null") else parse_question(payload, envelope),
+        payload=payload,
+        content=None if payload is None else parse_question(payload, envelope),
         answer=recorded,
-        answer_value=not_null(row.result).partition(b',"value":')[2][:-1] if recorded else None,
+        answer_value=read_answer_value(not_null(row.result)) if recorded else None,
         cancel_reason=timeline.load_cancel_reason(session, event.event_id),
     )
 
@@ -314,11 +320,29 @@ def _build_value(session: Session, content: QuestionContent, reply: Reply) -> by
             if not reply.text.strip():
                 raise ValidationFailed.at("/response", "Enter a response")
             return _check_size(session, encode_string(reply.text), "/response")
+    return _build_edit(session, content, reply)
+
+
+def _build_edit(session: Session, content: QuestionContent, reply: Reply) -> bytes:
+    pointer = "/fields" if reply.fields else "/proposal"
     if reply.fields:
-        return _check_size(session, edit_fields(content.plain_fields, reply.fields), "/fields")
-    is_text = content.proposed_text is not None
-    value = encode_string(reply.text) if is_text else _check_json(reply.text)
-    return _check_size(session, value, "/proposal")
+        value = edit_fields(content.plain_fields, reply.fields)
+    elif content.proposed_text is not None or not reply.text.strip():
+        value = encode_string(reply.text)
+    else:
+        value = _check_json(reply.text)
+    if all(_is_empty(token) for token, _ in iter_token_paths(value.decode())):
+        raise ValidationFailed.at(
+            pointer, "The edited proposal is empty. Enter what to send, or decline the question"
+        )
+    return _check_size(session, value, pointer)
+
+
+def _is_empty(token: str) -> bool:
+    """Return whether a JSON token is null, a bracket, or a string with nothing visible."""
+    if (text := decode_string(token.encode())) is None:
+        return token in ("null", "[", "{")
+    return all(unicodedata.category(character)[0] in "CZ" for character in text)
 
 
 def _check_json(text: str) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import orjson
@@ -64,7 +65,7 @@ class QuestionDeadline(NamedTuple):
     inbox_name: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class OpenQuestion:
     """A row in the list of open questions."""
 
@@ -75,7 +76,7 @@ class OpenQuestion:
     available_at: datetime
     expires_at: datetime | None
 
-    @property
+    @cached_property
     def content(self) -> QuestionContent:
         """The question. A large payload takes time to parse, so this is lazy."""
         return parse_question(self.payload, self.envelope)

@@ -100,6 +100,11 @@ def decode_string(value: bytes | None) -> str | None:
     return str(json.loads(value)) if value is not None and value.startswith(b'"') else None
 
 
+def read_answer_value(result: bytes) -> bytes:
+    """Return the JSON text of `value` in the result of a person's answer."""
+    return result.partition(b',"value":')[2][:-1]
+
+
 def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) -> QuestionContent:
     """Parse `{"text", "proposal"?, "choices"?, "decisions"?}`, or make the payload the proposal.
 

@@ -63,6 +63,11 @@ class ToolCall:
         return self.tool in _ACTIONS
 
     @property
+    def changes_file(self) -> bool:
+        """Whether the tool is one for which a listener computes the `diff`."""
+        return self.tool in ("Edit", "NotebookEdit", "Write")
+
+    @property
     def leaves_folder(self) -> bool:
         """Whether a path argument is not plainly inside the folder."""
         return not all(self._make_relative(self._get_text(field)) for field in _PATH_FIELDS)

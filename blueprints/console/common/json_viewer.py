@@ -88,17 +88,13 @@ def read_json(value: Any, max_bytes: int) -> bytes:
     return json.dumps(value, ensure_ascii=False, default=str).encode(errors="backslashreplace")
 
 
-def view_json(
-    value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYTES, *, whole: bool = False
-) -> JsonView:
+def view_json(value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYTES) -> JsonView:
     """Prepare JSON for display.
 
     Args:
         value: JSON text as bytes or `RedactedJson`, or any value that `json.dumps` accepts.
         error: An error message. The first value that a JSON Pointer in it names is highlighted.
         max_bytes: The amount of text to show.
-        whole: Hide nothing of that text, because a person decides on it. The tree starts unfolded,
-            and plain text takes the place of a tree that would be incomplete.
     """
     value = read_json(value, max_bytes)
     text = _decode_start(value, min(max_bytes, MAX_TREE_BYTES))
@@ -107,18 +103,14 @@ def view_json(
     for pointer in _POINTER.findall(error or "")[:_MAX_POINTERS]:
         if roots and _mark_error(roots[0], split_pointer(pointer)):
             break
-    fold = count > MAX_UNFOLDED_TOKENS and not whole
+    fold = count > MAX_UNFOLDED_TOKENS
     raw = _format_raw(_decode_start(value, max_bytes))
     fits = next(tokens, None) is None and min(len(value), max_bytes) <= MAX_TREE_BYTES
-    if whole and not fits:
-        roots, tree = [], untrusted_block(raw)
-    else:
-        tree = Markup("").join(_render(root, 0, comma="", fold=fold) for root in roots)
     return JsonView(
-        tree=tree,
+        tree=Markup("").join(_render(root, 0, comma="", fold=fold) for root in roots),
         raw=raw,
         can_fold=any(child.children for root in roots for child in root.children),
-        is_tree_complete=fits or whole,
+        is_tree_complete=fits,
         is_raw_complete=len(value) <= max_bytes,
     )
 

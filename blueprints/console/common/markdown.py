@@ -1,4 +1,4 @@
-"""Render a result or a proposal as Markdown, without hiding anything that would be posted.
+"""Render a result as Markdown, without hiding anything that would be posted.
 
 Only punctuation turns into formatting. Links, images, HTML, entities and escapes stay as written.
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
@@ -14,13 +14,14 @@ from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.guard import is_background_request
-from blueprints.console.questions import proposals, reply_form
+from blueprints.console.common.json_viewer import format_json
+from blueprints.console.questions import exact_text, proposals, reply_form
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.reading.background import MAX_LATER_EVENTS
 from restante.models.questions import Answer
 from restante.permissions.roles import Permission
-from restante.questions import answering, listing
+from restante.questions import answering, listing, previews
 from restante.reporting.events.event_detail import find_pull_request_url
 from restante.reporting.events.event_questions import MAX_EARLIER, list_earlier_questions
 from restante.storage.pagination import Page
@@ -28,20 +29,32 @@ from restante.storage.pagination import Page
 blueprint = Blueprint("questions", __name__)
 
 PAGE_SIZE = 25
+MAX_SHOWN_BYTES = 256 * 1024
+"""Of a larger question, such as a webhook, a page shows only the start until the member asks."""
 
 
 @blueprint.get("/questions")
 @permission_required(Permission.QUESTIONS_ANSWER)
 def index(session: Session) -> str:
     """List the questions that the member can answer now, oldest first."""
-    return _render_list(session, "console/questions/open.html", listing.list_open)
+    return _render_list(
+        session,
+        "console/questions/open.html",
+        listing.list_open,
+        lambda items: {item.public_id: previews.preview_question(item.content) for item in items},
+    )
 
 
 @blueprint.get("/questions/answered")
 @permission_required(Permission.QUESTIONS_ANSWER)
 def answered(session: Session) -> str:
     """List the answers in the member's inboxes, newest first."""
-    return _render_list(session, "console/questions/answered.html", listing.list_answered)
+    return _render_list(
+        session,
+        "console/questions/answered.html",
+        listing.list_answered,
+        lambda items: previews.load_previews(session, [item.public_id for item in items]),
+    )
 
 
 @blueprint.get("/questions/<event_id>")
@@ -96,10 +109,17 @@ def next_question(session: Session) -> Response:
         message = Markup('You {} the <a href="{}">previous question</a>{}.').format(
             action, url, edit
         )
-        flash(message + " This is the next one." if queue else message)
+        flash(message + _introduce(session, queue[0].public_id, sent) if queue else message)
     if not queue:
         return redirect(url_for(".index"), 303)
     return redirect(url_for(".show", event_id=queue[0].public_id), 303)
+
+
+def _introduce(session: Session, next_id: str, sent: Answer) -> str:
+    """Introduce the next question, which could pass for a new draft of the one just answered."""
+    causes = listing.load_causes(session, current_user.member, [sent.public_id, next_id])
+    is_other = len({cause.public_id for cause in causes.values()}) > 1
+    return " This is the next one." + (" It is about another event." if is_other else "")
 
 
 def _load_question(session: Session, event_id: str) -> answering.Question:
@@ -118,7 +138,12 @@ def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, o
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
 
 
-def _render_list(session: Session, template: str, load_page: Callable[..., Page[Any]]) -> str:
+def _render_list(
+    session: Session,
+    template: str,
+    load_page: Callable[..., Page[Any]],
+    load_previews: Callable[[Sequence[Any]], Mapping[str, str]],
+) -> str:
     person, token = current_user.member, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)
@@ -130,6 +155,7 @@ def _render_list(session: Session, template: str, load_page: Callable[..., Page[
         causes=listing.load_causes(session, person, ids),
         inboxes={agent.id: agent for agent in inboxes},
         page_token=next_token,
+        previews=load_previews(items),
     )
 
 
@@ -139,11 +165,17 @@ def _render_question(
     """Render the question page. After a POST, its fields keep what the member typed."""
     if question.content is not None or question.answer is not None:
         _audit_reads(session, [question.public_id], "question", once=is_background_request())
-    editor = reply_form.build_editor(question.content)
+    size = max(len(question.payload or b""), len(question.answer_value or b""))
+    is_abridged = size > MAX_SHOWN_BYTES and "all" not in request.args
+    editor = None if is_abridged else reply_form.build_editor(question.content)
     return render_form(
         "console/questions/question.html",
         error=error,
         question=question,
+        size=size,
+        is_abridged=is_abridged,
+        exact_text=exact_text,
+        format_json=format_json,
         proposals=proposals,
         editor=editor,
         typed=reply_form.read_typed(editor),
@@ -157,17 +189,18 @@ def _load_context(session: Session, question: answering.Question) -> dict[str, A
     """Return the template variables about the event that caused a question."""
     person, pull_request = current_user.member, None
     cause = listing.load_causes(session, person, [question.public_id]).get(question.public_id)
-    if cause is None:
-        return {"cause": None, "pull_request": None}
-    if current_user.can(Permission.EVENTS_READ):
+    if cause and current_user.can(Permission.EVENTS_READ):
         pull_request = find_pull_request_url(session, current_user.admin, cause.public_id)
-    earlier = list_earlier_questions(session, person, question, cause)
-    _audit_reads(session, [item.event.event_id for item in earlier], "question preview", once=True)
+    earlier, is_repeat = list_earlier_questions(session, person, question, cause)
+    earlier_ids = [item.event.event_id for item in earlier]
+    _audit_reads(session, earlier_ids, "question preview", once=True)
     return {
         "cause": cause,
         "pull_request": pull_request,
         "earlier": earlier,
+        "is_repeat": is_repeat,
+        "previews": previews.load_previews(session, earlier_ids),
         "max_earlier": MAX_EARLIER,
-        "newer_events": listing.count_newer_events(session, cause),
+        "newer_events": listing.count_newer_events(session, cause) if cause else 0,
         "max_newer_events": MAX_LATER_EVENTS,
     }

@@ -82,4 +82,5 @@ def lay_out_call(call: ToolCall) -> tuple[list[tuple[str, str]], list[str]]:
         )
         for kind, group in islice(groups, MAX_BLOCKS)
     ]
-    return [("note", call.diff)] if next(groups, None) else blocks, [*shown, *_FIELDS_IN_DIFF]
+    shown += _FIELDS_IN_DIFF if call.changes_file else ()
+    return [("note", call.diff)] if next(groups, None) else blocks, shown

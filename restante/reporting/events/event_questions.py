@@ -12,7 +12,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.ids import Prefix, decode_id, parse_id
+from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.events import lookup, timeline
 from restante.inbox.events.answered_by import load_answers
 from restante.inbox.events.kept_payloads import load_kept_payloads
@@ -25,8 +25,9 @@ from restante.models.questions import Answer
 from restante.models.types import not_null
 from restante.questions.answering import Question
 from restante.questions.listing import CausingEvent, list_inboxes, may_read_unredacted
-from restante.questions.payload import decode_string, parse_question
+from restante.questions.payload import decode_string, parse_question, read_answer_value
 from restante.reporting.events.conversations import ConversationIds
+from restante.reporting.events.earlier_runs import list_earlier_runs
 from restante.reporting.events.event_detail import EventDetail, EventSummary, summarize_event
 from restante.storage.clock import database_now, format_timestamp
 
@@ -54,6 +55,13 @@ class AskedQuestion(NamedTuple):
     reply: str | None
 
 
+class EarlierQuestions(NamedTuple):
+    """The questions before one, newest first, and whether it or its event is a copy."""
+
+    items: list[AskedQuestion]
+    is_repeat: bool
+
+
 def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> list[AskedQuestion]:
     """Return the latest questions about an event. The caller redacts them or audits the read."""
     if event.first_claimed_at is None:
@@ -61,34 +69,50 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
     asker_id, now = parse_id(Prefix.EVENT, event.event_id), database_now(session)
     awaited = sorted(timeline.list_questions(session, [asker_id]))[-MAX_ASKS:]
     published = _list_published(session, admin, event, event.first_claimed_at, now)
-    return _load_questions(session, asker_id, sorted({*awaited, *published}), now)
+    return _load_questions(session, [asker_id], sorted({*awaited, *published}), now)
 
 
 def list_earlier_questions(
-    session: Session, person: Member, question: Question, cause: CausingEvent
-) -> list[AskedQuestion]:
-    """Return the questions that came before one about the same event, newest first.
+    session: Session, person: Member, question: Question, cause: CausingEvent | None
+) -> EarlierQuestions:
+    """Return the questions that came before one, about its event or about that event's earlier runs.
 
     A member gets those of their own inboxes, and others only if they may read every event without
     redaction. The caller audits the read.
     """
-    asker_id = parse_id(Prefix.EVENT, cause.public_id)
-    own_id, nearby = parse_id(Prefix.EVENT, question.public_id), set[bytes]()
-    for name in {cause.public_id, question.conversation_id}:
-        conversation = ConversationIds(session, not_null(person.tenant_id), name)
-        nearby.update(conversation.last(_SCAN_LIMIT, before=own_id))
-    sent = _load_sent(session, nearby, question.envelope["producer"]["id"], cause.public_id)
-    awaited = sorted(id_ for id_ in timeline.list_questions(session, [asker_id]) if id_ < own_id)
-    ids = sorted({*awaited[-MAX_ASKS:], *_keep_asked_of_people(session, sent)}, reverse=True)
+    own_id = parse_id(Prefix.EVENT, question.public_id)
+    found = set(list_earlier_runs(session, own_id))
+    asker_ids, is_repeat = list[bytes](), bool(found)
+    if cause is not None:
+        asker_id = parse_id(Prefix.EVENT, cause.public_id)
+        asker_ids = [asker_id, *list_earlier_runs(session, asker_id)]
+        is_repeat |= len(asker_ids) > 1
+        awaited = sorted(id_ for id_ in timeline.list_questions(session, asker_ids) if id_ < own_id)
+        found.update(awaited[-MAX_ASKS:], _list_sent_before(session, person, question, asker_ids))
+    ids = sorted((id_ for id_ in found if id_ < own_id), reverse=True)
     if ids and not may_read_unredacted(session, person):
         own_inboxes = {inbox.id for inbox in list_inboxes(session, person)}
-        found = lookup.load_events(session, ids, StoredRow)
-        ids = [id_ for id_, event in found.items() if event.recipient_id in own_inboxes]
-    return _load_questions(session, asker_id, ids[:MAX_EARLIER], database_now(session))
+        events = lookup.load_events(session, ids, StoredRow)
+        ids = [id_ for id_, event in events.items() if event.recipient_id in own_inboxes]
+    items = _load_questions(session, asker_ids, ids[:MAX_EARLIER], database_now(session))
+    return EarlierQuestions(items, is_repeat)
+
+
+def _list_sent_before(
+    session: Session, person: Member, question: Question, asker_ids: Sequence[bytes]
+) -> list[bytes]:
+    """Return the questions to people that name these events, even if they did not wait for them."""
+    own_id, nearby = parse_id(Prefix.EVENT, question.public_id), set[bytes]()
+    cause_ids = {encode_id(Prefix.EVENT, id_) for id_ in asker_ids}
+    for name in {*cause_ids, question.conversation_id}:
+        conversation = ConversationIds(session, not_null(person.tenant_id), name)
+        nearby.update(conversation.last(_SCAN_LIMIT, before=own_id))
+    sent = _load_sent(session, nearby, question.envelope["producer"]["id"], cause_ids)
+    return _keep_asked_of_people(session, sent)
 
 
 def _load_questions(
-    session: Session, asker_id: bytes, ids: Sequence[bytes], now: datetime
+    session: Session, asker_ids: Sequence[bytes], ids: Sequence[bytes], now: datetime
 ) -> list[AskedQuestion]:
     if not ids:
         return []
@@ -99,7 +123,7 @@ def _load_questions(
     erasures = select(EventHistory.event_id).filter_by(kind=timeline.TimelineKind.ERASED)
     erased = set(session.scalars(erasures.where(EventHistory.event_id.in_(ids))))
     dropped = [id_ for id_, q in questions.items() if q.row.payload is None and id_ not in answers]
-    copies = _load_copies(session, asker_id, dropped) if dropped else {}
+    copies = _load_copies(session, asker_ids, dropped) if dropped else {}
     return [
         _build_question(found, copies.get(id_), answers.get(id_), now, is_erased=id_ in erased)
         for id_, found in questions.items()
@@ -115,15 +139,15 @@ def _list_published(
         start = None if name == event.event_id else decode_id(Prefix.EVENT, event.event_id)
         ids.update(ConversationIds(session, admin.tenant_id, name).first(_SCAN_LIMIT, start=start))
     since, until = (not_null(format_timestamp(at)) for at in (claimed_at, event.finished_at or now))
-    sent = _load_sent(session, ids, event.recipient_id, event.event_id)
+    sent = _load_sent(session, ids, event.recipient_id, [event.event_id])
     sent_ids = [event_id for event_id, created_at in sent.items() if since <= created_at <= until]
     return sorted(_keep_asked_of_people(session, sent_ids))[-_MAX_PUBLISHED:]
 
 
 def _load_sent(
-    session: Session, ids: Collection[bytes], agent_id: str, cause_id: str
+    session: Session, ids: Collection[bytes], agent_id: str, cause_ids: Collection[str]
 ) -> dict[bytes, str]:
-    """Return the creation times of those events that an agent published about its own event.
+    """Return the creation times of those events that an agent published about its own events.
 
     Anyone can name an event as a cause, so only the events of its recipient count.
     """
@@ -131,7 +155,7 @@ def _load_sent(
         row.event_id: envelope["created_at"]
         for row in lookup.iter_envelopes(session, sorted(ids))
         if (envelope := orjson.loads(row.envelope))["producer"]["id"] == agent_id
-        and (envelope["causation_id"] or envelope["correlation_id"]) == cause_id
+        and (envelope["causation_id"] or envelope["correlation_id"]) in cause_ids
     }
 
 
@@ -149,10 +173,12 @@ def _keep_asked_of_people(session: Session, ids: Collection[bytes]) -> list[byte
 
 
 def _load_copies(
-    session: Session, asker_id: bytes, ids: Sequence[bytes]
+    session: Session, asker_ids: Sequence[bytes], ids: Sequence[bytes]
 ) -> dict[bytes, bytes | None]:
     """Return the payloads of completed questions, as far as their project or their asker keeps them."""
-    copies = select(EventStep.question_id, EventStep.question).filter_by(event_id=asker_id)
+    copies = select(EventStep.question_id, EventStep.question).where(
+        EventStep.event_id.in_(asker_ids)
+    )
     found = session.execute(copies.where(EventStep.question_id.in_(ids)))
     return {row.question_id: row.question for row in found} | load_kept_payloads(session, ids)
 
@@ -174,7 +200,7 @@ def _build_question(
         text = parse_question(payload, orjson.loads(row.envelope)).summary if payload else None
     else:
         text = answer.summary
-        value = b"" if answer.decision == "accept" else value.partition(b',"value":')[2][:-1]
+        value = b"" if answer.decision == "accept" else read_answer_value(value)
     return AskedQuestion(summary, text, ended_at, is_erased, answer, _shorten(value))
 
 

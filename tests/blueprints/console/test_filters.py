@@ -48,12 +48,6 @@ def test_gaps_in_json_and_traces_are_folded(blank: str) -> None:
     assert "<mark>KeyError: 1</mark>" in error_trace(trace)
 
 
-@pytest.mark.parametrize("padding", [[0] * 500, [0] * 7_000, "x" * 70_000], ids=len)
-def test_padding_hides_nothing_of_a_proposal(padding: object) -> None:
-    tree = view_json({"padding": padding, "then": {"command": "touch ran"}}, whole=True).tree
-    assert ("touch ran" in tree, "<details>" in tree) == (True, False)
-
-
 def test_non_joiner_is_kept_only_inside_a_persian_word() -> None:
     word = "می\u200cروم"
     assert filters.escape_invisible(word) == word

@@ -182,7 +182,7 @@ def test_no_button_drops_typed_text(browser: Browser, tmp_path: Path, *, has_scr
 
 
 LEFT_EDGES = """element => {
-  const text = element.lastChild, range = document.createRange();
+  const text = element.firstChild, range = document.createRange();
   return [...text.data].map((_, index) => {
     range.setStart(text, index);
     range.setEnd(text, index + 1);
@@ -208,10 +208,14 @@ def test_prose_runs_in_its_own_direction_but_code_never_does(
             text = f"{first}\n\n{word}!\n\nThanks!\n\n{word} `{command}`\n\n```\n{command}\n```"
             event_id = ask(asker, inbox, {"text": "Send?", "proposal": text}, project="billing")
             page.goto(f"/questions/{event_id}")
+            proposal = page.locator(".quoted.any-direction")
+            edges = proposal.evaluate(LEFT_EDGES)
             persian, english = (
-                page.locator(".markdown p").nth(n).evaluate(LEFT_EDGES) for n in (1, 2)
+                edges[text.index(line) :][: len(line)] for line in (f"{word}!", "Thanks!")
             )
             assert (min(persian), max(english)) == (persian[-1], english[-1])
-            for code in page.locator(".markdown code").all():
-                edges = code.evaluate(LEFT_EDGES)[: len(command)]
+            expect(proposal.locator("code")).to_have_count(2)
+            for code in proposal.locator("code").all():
+                start = code.text_content().index(command)
+                edges = code.evaluate(LEFT_EDGES)[start:][: len(command)]
                 assert edges == sorted(edges)

@@ -97,15 +97,15 @@ def test_only_an_agents_unambiguous_approval_is_a_call() -> None:
         assert not parse_question(payload % b"", envelope | changed).call
 
 
-def test_result_is_shown_as_markdown_or_as_fields(
+def test_result_is_shown_as_text_or_as_fields(
     alice: Caller, approvals: Caller, person: Browser
 ) -> None:
     def read(result: Any) -> str:
         return open_panel(person, ask(alice, approvals, {"text": "Post?", "proposal": result})).text
 
     text = "\u26a0\ufe0f <!-- /merge --> [a](https://example.com/a) ![](https://example.com/b)"
-    assert read(text) == f"Post? Proposal {text} Show exact text {text}"
-    assert read("**Fine**") == "Post? Proposal Fine Show exact text **Fine**"
+    assert read(text) == f"Post? Proposal {text}"
+    assert read("**Fine**") == "Post? Proposal **Fine**"
     assert read("") == "Post? Proposal Value Empty text"
     assert read({"body": text, "notes": [{"line": 3}, []]}) == (
         f"Post? Proposal body {text} notes / 1 / line 3 notes / 2 Empty list"
@@ -174,7 +174,7 @@ def test_ordinary_text_is_shown_without_escapes(
     for proposal in text, {"body": text}:
         panel = open_panel(person, ask(alice, approvals, {"text": text, "proposal": proposal}))
         assert "\\" not in panel.text.partition("Show exact text")[0]
-    assert "\\" not in show("send_mail", {"body": text}).text
+    assert "\\" not in show("send_mail", {"body": text}).text.partition("Show exact text")[0]
 
 
 def test_code_and_hidden_characters_keep_their_escapes(
