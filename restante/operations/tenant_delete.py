@@ -99,9 +99,8 @@ def _delete_batch(
     for batch in split_rows(rows, itemgetter("row_bytes")):
         started_at = time.monotonic()
         database.run(partial(_delete_rows, table=table, rows=batch))
-        if (
-            database.engine.dialect.name == "sqlite"
-        ):  # It has one writer. The server needs its turn.
+        if database.engine.dialect.name == "sqlite":
+            # It has one writer, so the server needs its turn.
             time.sleep(min(time.monotonic() - started_at, 0.1))
         report(table, len(batch))
         # These ids are the last way to find a child that was added in the meantime.

@@ -104,7 +104,8 @@ def iter_ranges(
         after: The primary key after which to start.
     """
     key = list(table.primary_key)
-    sizes = select(*key, row_bytes(table)).where(*conditions).order_by(*key).limit(RANGE_ROWS)
+    sizes = select(*map(as_stored, key), row_bytes(table)).where(*conditions)
+    sizes = sizes.order_by(*key).limit(RANGE_ROWS)
     while True:
         start = [] if after is None else [is_after(key, after)]
         rows = run(partial(_load_all, query=sizes.where(*start)))
