@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from flask import request
 from sqlalchemy.orm import Session
 
 from blueprints.console.common.lookups import load_slugs
@@ -14,7 +13,7 @@ from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import Scope, ScopeAction, TenantScope
 
 MAX_PROJECT_ROWS = 40
-"""The number of projects without a grant on one page of the editor."""
+"""The number of projects without a grant that the editor shows. The others are folded away."""
 SCOPE_DESCRIPTIONS: Mapping[str, str] = {
     TenantScope.EVENTS_PUBLISH: "Publish events to any agent in any project",
     TenantScope.EVENTS_READ: "View the status of any event",
@@ -40,16 +39,16 @@ PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
 
 def load_editor(session: Session, kind: PrincipalKind, scopes: Collection[Scope]) -> dict[str, Any]:
     """Return the argument of the macros in `macros/scopes.html`. Projects with a scope come first."""
-    granted, start = group_by_project(scopes), request.args.get("from", "")
+    granted = group_by_project(scopes)
     slugs = (ALL_PROJECTS, *load_slugs(session))
-    others = [slug for slug in slugs if slug >= start and slug not in granted]
+    others = [slug for slug in slugs if slug not in granted]
     is_agent = kind is PrincipalKind.AGENT
     # A service has no inbox, so it needs only `publish`. It must be able to give up any other action.
     service_actions = {ScopeAction.PUBLISH}.union(*granted.values())
     return {
         "selected": sorted(map(str, scopes)),
         "slugs": [*granted, *others[:MAX_PROJECT_ROWS]],
-        "next_slug": next(iter(others[MAX_PROJECT_ROWS:]), None),
+        "folded_slugs": others[MAX_PROJECT_ROWS:],
         "actions": [action for action in ScopeAction if is_agent or action in service_actions],
         "tenant_scopes": {} if is_agent else SCOPE_DESCRIPTIONS,
         "privileged_scopes": PRIVILEGED_SCOPES,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.console.support.browser import audit_entries, signed_in
+from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.members import PREVIEW, ScopeSetup
 from tests.blueprints.support.administration import administrator, step
@@ -56,15 +57,15 @@ def test_editor_starts_with_granted_projects_and_reaches_all_others(setup: Scope
     setup.world.tenant("wide", *slugs)
     agent = setup.world.agent("wide", "w", verbs("p44", "read"))
     browser = signed_in(setup.world, tenant="wide", email="w@example.com")
+    browser.get(f"/inboxes/{agent.id}/grants")
 
-    def list_projects(path: str) -> list[str]:
-        browser.get(path)
-        boxes = browser.page.all("input", name="grant")
+    def list_projects(element: Element) -> list[str]:
+        boxes = element.all("input", name="grant")
         return list(dict.fromkeys(box.attributes["value"].split(":")[1] for box in boxes))
 
-    assert list_projects(f"/inboxes/{agent.id}/grants") == ["p44", "*", *slugs[:39]]
-    more = browser.page.one("a", rel="next").attributes["href"]
-    assert list_projects(more) == ["p44", *slugs[39:44]]
+    editor = browser.page.one("div", **{"class": "panel scope-editor"})
+    assert list_projects(editor) == ["p44", "*", *slugs[:44]]
+    assert list_projects(editor.one("details")) == slugs[39:44]
 
 
 def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
