@@ -81,6 +81,7 @@
   if (useLocalTime()) render();
 })();
 
+// A default neither replaces what the member has typed nor counts as an edit.
 for (const input of document.querySelectorAll("input[data-local-zone]")) {
-  input.value = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  input.defaultValue = Intl.DateTimeFormat().resolvedOptions().timeZone;
 }
