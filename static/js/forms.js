@@ -11,6 +11,12 @@
     slot.focus();
   };
 
+  htmx.on("htmx:beforeOnLoad", (event) => {
+    // A 401 leads to the sign-in page, which would lose unsent input. A submitted form is saved first.
+    if (isPost(event) || event.detail.xhr.status !== 401) return;
+    const fields = document.querySelectorAll("main form[method=post] :is(input, textarea, select)");
+    if ([...fields].some(window.restanteIsEdited)) event.preventDefault();
+  });
   htmx.on("htmx:beforeSwap", (event) => {
     const { xhr, isError } = event.detail;
     if (!isPost(event) || !isError) return;

@@ -1,4 +1,4 @@
-/* Makes a double click count as one click, and asks before a form drops another form's input.
+/* Makes a double click count as one click, and asks before a form or link drops a form's input.
    The script is not deferred, because the second click can land on a page that is still loading. */
 "use strict";
 window.restanteIsEdited = (field) => {
@@ -7,7 +7,7 @@ window.restanteIsEdited = (field) => {
   return field.selectedIndex > -1 && field[field.selectedIndex] !== (field.querySelector("[selected]") ?? field[0]);
 };
 (() => {
-  const UNSAVED = "Another part of this page has changes that are not saved. Continue without them?";
+  const UNSAVED = "This page has changes or selected rows that will be lost. Continue without them?";
   /* A download or a stopped request leaves the page in place, so a form is blocked only briefly. */
   const BLOCKED_MS = 5000;
   let submittedAt = new WeakMap();
@@ -23,20 +23,27 @@ window.restanteIsEdited = (field) => {
   };
   addEventListener("click", ignoreSecondClick, { capture: true });
 
-  /* A selection in a table and the text of a folded form are not in use. A form that refuses
-     what the other one offers has the attribute data-discards. */
+  /* A search box and the text of a folded form are not in use. */
   const hasOtherEdits = (form) =>
-    !form.hasAttribute("data-discards") &&
-    [...document.querySelectorAll("main :is(input, textarea, select):not(tbody *, details:not([open]) *)")].some(
-      (field) => field.form !== form && field.form?.getAttribute("method") === "post" && window.restanteIsEdited(field),
+    [...document.querySelectorAll("main :is(input, textarea, select):not([type=search], details:not([open]) *)")].some(
+      (field) =>
+        field.form !== form && field.form?.matches("[method=post], [data-selection]") && window.restanteIsEdited(field),
     );
+  /* A form or link has data-discards if it refuses what the page offers, or only downloads a file. */
+  const mayLeave = (control) => control.hasAttribute("data-discards") || !hasOtherEdits(control) || confirm(UNSAVED);
 
+  addEventListener("click", (event) => {
+    // A link in a form's footer, such as Cancel, is that form's own way out.
+    const link = event.target.closest(".layout a[href]:not([href^='#'], [target], form footer a)");
+    const opensElsewhere = event.ctrlKey || event.metaKey || event.shiftKey;
+    if (link && !opensElsewhere && !event.defaultPrevented && !mayLeave(link)) event.preventDefault();
+  });
   addEventListener("submit", (event) => {
     const form = event.target;
-    if (event.defaultPrevented || form.getAttribute("method") !== "post") return;
-    if (event.timeStamp - submittedAt.get(form) < BLOCKED_MS || (hasOtherEdits(form) && !confirm(UNSAVED)))
-      event.preventDefault();
-    else submittedAt.set(form, event.timeStamp);
+    const method = form.getAttribute("method");
+    if (event.defaultPrevented || method === "dialog") return;
+    if (event.timeStamp - submittedAt.get(form) < BLOCKED_MS || !mayLeave(form)) event.preventDefault();
+    else if (method === "post") submittedAt.set(form, event.timeStamp);
   });
   addEventListener("input", ({ target }) => submittedAt.delete(target.form));
   addEventListener("pageshow", ({ persisted }) => {
