@@ -298,7 +298,7 @@ def update_secret(session: Session, source_id: str) -> Response:
 
 
 @blueprint.post("/sources/<source_id>/revoke-old-secrets")
-@permission_required(Permission.SOURCES_WRITE, sudo=SensitiveAction("Revoke old secret"))
+@permission_required(Permission.SOURCES_WRITE, sudo=SensitiveAction("Revoke old secrets"))
 def revoke_old_secrets(session: Session, source_id: str) -> Response:
     """Stop accepting the secrets that have been replaced."""
     manage.update_source(
