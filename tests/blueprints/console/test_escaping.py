@@ -8,9 +8,15 @@ import pytest
 
 from blueprints.console.common.filters import untrusted
 from restante.accounts.agents import create_agent
-from restante.members.accounts import create_member, get_member_by_email
+from restante.members.accounts import get_member_by_email
 from restante.models.members import Role
-from tests.blueprints.console.support.browser import Browser, audit_entries, make_member, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    audit_entries,
+    make_admin_with_stored_email,
+    make_member,
+    signed_in,
+)
 from tests.blueprints.console.support.escaping import ATTACKS, skeleton
 from tests.blueprints.console.support.html import Element, parse
 from tests.blueprints.console.support.logins import device
@@ -52,9 +58,7 @@ def test_untrusted_text_is_escaped(world: World, attack: str) -> None:
             lambda s, n=name, t=tenant_id: create_agent(s, t, name=n, grants=())
         )
         email = "a@example.com" if text == "harmless" else "<svg/onload=x>@b.example"
-        who = world.state.database.run(
-            lambda s, t=tenant_id, e=email: create_member(s, t, email=e, role=Role.TENANT_ADMIN)
-        )
+        who = make_admin_with_stored_email(world, name, email)
         browser = Browser(world, address="192.0.2.9" if text == "harmless" else "192.0.2.10")
         browser.client.environ_base["HTTP_USER_AGENT"] = text
         browser.signs_in(who)

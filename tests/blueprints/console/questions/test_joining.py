@@ -8,7 +8,13 @@ import pytest
 
 from restante.members.accounts import find_member_by_email
 from restante.models.members import Member, Role
-from tests.blueprints.console.support.browser import Browser, make_member, reauthenticate, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    make_admin_with_stored_email,
+    make_member,
+    reauthenticate,
+    signed_in,
+)
 from tests.blueprints.console.support.questions import ask
 from tests.end_to_end.browser.passkeys import age_sessions
 from tests.support.world import Caller, World, verbs
@@ -80,12 +86,7 @@ def test_invitation_refuses_what_was_copied_with_an_address(inviter: Browser) ->
 
 
 def test_member_whose_stored_address_is_no_longer_valid_is_still_found(world: World) -> None:
-    member = make_member(world)
-
-    def rename(session):
-        session.get_one(Member, member.id).email = "<ada@example.com>"
-
-    world.state.database.run(rename)
+    member = make_admin_with_stored_email(world, "acme", "<ada@example.com>")
     assert find_member(world, "<Ada@example.com>").id == member.id
 
 

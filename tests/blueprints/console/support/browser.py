@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 from uuid import uuid4
 
 from flask.testing import FlaskClient
-from sqlalchemy import select
+from sqlalchemy import select, update
 from werkzeug.test import TestResponse
 
-from restante.members.accounts import create_member
+from restante.members.accounts import create_member, get_member
 from restante.members.links import create_link
 from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Member, Role
@@ -117,6 +117,14 @@ def make_member(
     """Invite a member to a tenant, or to the platform if `tenant` is None."""
     tenant_id = None if tenant is None else world.tenants[tenant]
     return world.state.database.run(lambda s: create_member(s, tenant_id, email=email, role=role))
+
+
+def make_admin_with_stored_email(world: World, tenant: str, email: str) -> Member:
+    """Create an admin with an address that only an earlier version may have accepted."""
+    member = make_member(world, tenant, Role.TENANT_ADMIN, "stored@example.com")
+    statement = update(Member).filter_by(member_id=member.id).values(email=email)
+    world.state.database.run(lambda s: s.execute(statement))
+    return world.state.database.run(lambda s: get_member(s, member.id))
 
 
 def signed_in(world: World, who: Member | None = None, **kwargs: Any) -> Browser:

@@ -10,8 +10,7 @@ from restante.accounts.services import create_service
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.ids import Prefix, encode_id
-from restante.models.members import Role
-from tests.blueprints.console.support.browser import Browser, make_member
+from tests.blueprints.console.support.browser import Browser, make_admin_with_stored_email
 from tests.blueprints.console.support.escaping import ATTACKS, skeleton
 from tests.blueprints.console.support.html import Element
 from tests.support.world import World
@@ -30,7 +29,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
         return encode_id(Prefix.SERVICE, created[0].id)
 
     service_id = world.state.database.run(fill)
-    tenant_admin = make_member(world, tenant, Role.TENANT_ADMIN, f"<svg/onload=x>@{tenant}.example")
+    tenant_admin = make_admin_with_stored_email(world, tenant, f"<svg/onload=x>@{tenant}.example")
     browser = Browser(world)
     browser.client.environ_base["HTTP_USER_AGENT"] = texts[0]
     browser.signs_in(tenant_admin)
