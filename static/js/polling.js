@@ -96,11 +96,6 @@
   htmx.on("htmx:configRequest", (event) => {
     if (event.target.id === "poll") event.detail.timeout = TIMEOUT_MS;
   });
-  htmx.on("htmx:beforeOnLoad", (event) => {
-    // A 401 leads to the sign-in page, which would lose unsent input.
-    const isSignedOut = isPoll(event) && event.detail.xhr.status === 401;
-    if (isSignedOut && all(document, "main form[method=post]").some(hasEdits)) event.preventDefault();
-  });
   htmx.on("htmx:beforeSwap", (event) => {
     if (isPoll(event)) event.detail.shouldSwap = false;
   });
