@@ -316,14 +316,28 @@ class RenewRequest(LeaseRequest):
         f"new step restarts the count of failed attempts. An event can have {MAX_STEPS:,} steps, "
         f"and {MAX_STEP_BYTES // 2**20} MiB of results, questions and answers.",
     )
+    steps: list[FinishedStep] | None = Field(
+        default=None,
+        max_length=MAX_SETTLEMENTS,
+        description="Several steps in place of `step`. They are saved in order, or not at all.",
+    )
+
+    @field_validator("steps")
+    @classmethod
+    def _check_steps(cls, steps: object, info: ValidationInfo) -> object:
+        if steps is not None and info.data.get("step") is not None:
+            raise PydanticCustomError(
+                "conflict", "cannot be combined with step. Add that step to the list."
+            )
+        return steps
 
     def to_settlement(self, event_id: bytes) -> Renew:
         """Convert the body to a renewal of the given event's lease."""
         progress = None if self.progress is None else self.progress.text
         step = None if self.step is None else self.step.to_step()
-        return Renew(
-            event_id, self.claim_generation, self.lease_seconds, progress, self.dump_run(), step
-        )
+        steps = [item.to_step() for item in self.steps or ()]
+        lease = (event_id, self.claim_generation, self.lease_seconds)
+        return Renew(*lease, progress, self.dump_run(), step, steps)
 
 
 class AckItem(AckRequest):
@@ -377,6 +391,10 @@ def validate_settlements(body: fields.RequestModel, *parts: str) -> None:
             "",
             f"The request settles {len(event_ids)} events, and the limit is "
             f"{MAX_SETTLEMENTS}. Split it into smaller requests.",
+        )
+    if sum(len(item.steps or ()) for item in getattr(body, "renew", None) or ()) > MAX_SETTLEMENTS:
+        raise ValidationFailed.at(
+            "/renew", f"has more than {MAX_SETTLEMENTS} steps. Split it into smaller requests."
         )
 
 
@@ -474,6 +492,7 @@ _exchange = grouped(settle_and_claim)
 def _run(call: ApiRequest, request: ExchangeRequest) -> ExchangeResult:
     """Settle and claim in a group commit."""
     claim, size = request.claim, len(request.settlements)
+    size += sum(len(item.steps) for item in request.settlements if isinstance(item, Renew))
     if claim is not None:  # Each project adds a subquery, which costs about as much as ten events.
         size = max(size, claim.limit) + 10 * len(claim.projects)
     return _exchange(call, request, size)

@@ -62,6 +62,9 @@ class Step(NamedTuple):
         return len(self.result) + (0 if self.is_progress else len(f'"{self.name}":,'))
 
 
+NewSteps = Sequence[tuple[EventRow, Sequence[Step]]]
+
+
 class StepRow(NamedTuple):
     """A row of `event_step`, which describes the fields."""
 
@@ -112,30 +115,44 @@ def estimate_size(event: EventRow) -> int:
     return copies * event.step_bytes + (event.steps + event.asks) * ROW_BYTES
 
 
-def is_saved(session: Session, event: EventRow, step: Step) -> bool:
-    """Return whether a locked event already has a step or a failure record of this one's name."""
-    key = {"event": event.event_id, "name": _hash_name(step.name)}
-    may_exist = event.steps > 0 if step.is_progress else has_rows(event)
-    return may_exist and _FIND.first(session, key) is not None
+def list_unsaved(session: Session, event: EventRow, steps: Sequence[Step]) -> list[Step]:
+    """Return the first step or failure record of each name that a locked event does not have yet."""
+    by_hash: dict[bytes, Step] = {}
+    for step in steps:
+        by_hash.setdefault(_hash_name(step.name), step)
+    if by_hash and has_rows(event):
+        for (saved,) in _FIND.rows(session, {"event": event.event_id, "names": sorted(by_hash)}):
+            del by_hash[saved]
+    return list(by_hash.values())
 
 
-def find_limit_error(event: EventRow, step: Step) -> RestanteError | None:
-    """Return the error for a new step or failure record that exceeds a limit, or None."""
+def find_limit_error(event: EventRow, steps: Sequence[Step], field: str) -> RestanteError | None:
+    """Return the error for the first new step or failure record that exceeds a limit, or None."""
+    count, used = event.steps, event.step_bytes
+    for step in steps:
+        if error := _find_step_error(step, count, used, field):
+            return error
+        count, used = count + step.is_progress, used + step.size
+    return None
+
+
+def _find_step_error(step: Step, count: int, used: int, field: str) -> RestanteError | None:
+    name, result = ("/step/name", "/step/result") if field == "step" else ("/steps", "/steps")
     if (number := read_record_number(step.name)) > MAX_FAILURE_RECORDS:
         return ValidationFailed.at(
-            "/step/name",
+            name,
             f"names record {number} of failed calls, but an event can have {MAX_FAILURE_RECORDS}. "
             "The record was not saved. Catch errors inside the step's function, or split the work "
             "into several events.",
         )
-    if not number and event.steps >= MAX_STEPS:
+    if not number and count >= MAX_STEPS:
         return ValidationFailed.at(
-            "/step/name",
+            name,
             f"names a new step, but the event already has the maximum of {MAX_STEPS}. The step was "
             "not saved. Do more work in each step, or split the work into several events.",
         )
     subject = "The record of failed calls" if number else f"The result of the step {step.name!r}"
-    return find_size_error(subject, step.size, event.step_bytes, "/step/result")
+    return find_size_error(subject, step.size, used, result)
 
 
 def find_size_error(subject: str, size: int, used: int, pointer: str) -> PayloadTooLarge | None:
@@ -151,22 +168,17 @@ def find_size_error(subject: str, size: int, used: int, pointer: str) -> Payload
     )
 
 
-def save_steps(session: Session, steps: Sequence[tuple[EventRow, Step]], now: datetime) -> None:
-    """Add one new row to each of these claimed events. Use `transitions.record_steps`."""
-    new_rows = [
-        StepRow(
-            event.event_id,
-            _hash_name(step.name),
-            step.name,
-            event.steps + step.is_progress,
-            step.size,
-            now,
-            event.claim_generation,
-            event.consumer,
-            result=step.result,
-        )
-        for event, step in steps
-    ]
+def save_steps(session: Session, new_steps: NewSteps, now: datetime) -> None:
+    """Add new rows to claimed events, in order. Use `transitions.record_steps`."""
+    new_rows = []
+    for event, steps in new_steps:
+        number, claim = event.steps, (event.claim_generation, event.consumer)
+        for step in steps:
+            number += step.is_progress
+            key = (event.event_id, _hash_name(step.name))
+            new_rows.append(
+                StepRow(*key, step.name, number, step.size, now, *claim, result=step.result)
+            )
     _INSERT.defer(session, new_rows)
 
 
@@ -248,7 +260,9 @@ def _hash_name(name: str) -> bytes:
 
 _IS_LISTED = EventStep.event_id.in_(bindparam("events", expanding=True))
 _FIND = CompiledStatement(
-    select(EventStep.number).filter_by(event_id=bindparam("event"), name_hash=bindparam("name"))
+    select(EventStep.name_hash)
+    .filter_by(event_id=bindparam("event"))
+    .where(EventStep.name_hash.in_(bindparam("names", expanding=True)))
 )
 _LOAD = CompiledStatement(
     select(*EventStep.__table__.c[StepRow._fields]).where(_IS_LISTED), StepRow

@@ -242,16 +242,15 @@ def return_attempt(session: Session, row: LockedEvent, *, was_forgiven: bool) ->
     _SET_ATTEMPTS.defer(session, [(rows.primary_key(row), counts)])
 
 
-def record_steps(
-    session: Session, new_steps: Sequence[tuple[EventRow, steps.Step]], now: datetime
-) -> None:
-    """Save one new row for each of these claimed and locked events. A step forgives their failures."""
+def record_steps(session: Session, new_steps: steps.NewSteps, now: datetime) -> None:
+    """Save new rows for claimed and locked events. A step forgives their failures."""
     steps.save_steps(session, new_steps, now)
     values = []
-    for row, step in new_steps:
-        after = lifecycle.forgive_failures(row) if step.is_progress else row
+    for row, added in new_steps:
+        count, size = sum(step.is_progress for step in added), sum(step.size for step in added)
+        after = lifecycle.forgive_failures(row) if count else row
         counts = (after.attempts, after.forgiven_attempts, after.releases)
-        values.append((rows.primary_key(row), (*counts, int(step.is_progress), step.size)))
+        values.append((rows.primary_key(row), (*counts, count, size)))
     _COUNT_STEP.defer(session, values)
 
 

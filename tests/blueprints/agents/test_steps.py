@@ -280,3 +280,36 @@ def test_results_are_deleted_with_the_payload_and_names_stay(
         (False, True, False),
     ]
     assert "event_step.result" in find_marker(database, "quarantined")
+
+
+def save_many(agent: Caller, event: dict[str, Any], *pairs: tuple[str, Any], **fields: Any) -> Any:
+    steps = [{"name": name, "result": result} for name, result in pairs]
+    return try_settle(agent, event, "renew", steps=steps, **fields)
+
+
+def test_several_steps_are_saved_in_order_and_only_once(
+    alice: Caller, event: dict[str, Any]
+) -> None:
+    save(alice, event, "m", "first")
+    record = "restante:caught-errors-1"
+    pairs = [("z", 1), (record, {}), ("m", "second"), ("a", [2]), ("z", "second")]
+    assert [save_many(alice, event, *pairs).json["attempts"] for _ in range(2)] == [1, 1]
+    assert list(read_steps(alice).items()) == [("m", "first"), ("z", 1), (record, {}), ("a", [2])]
+
+
+def test_several_steps_count_towards_the_limits_together(
+    alice: Caller, event: dict[str, Any]
+) -> None:
+    save(alice, event, "half", "x" * (LIMIT // 2))
+    third = "x" * (LIMIT // 3)
+    assert save_many(alice, event, ("a", third), ("b", third)).status_code == 413
+    small = [(str(number), 0) for number in range(MAX_STEPS)]
+    assert pointers(save_many(alice, event, *small)) == ["/steps"]
+    assert list(read_steps(alice)) == ["half"]
+    assert save_many(alice, event, *small[1:]).status_code == 200
+    assert pointers(save(alice, event, "last", 0)) == ["/step/name"]
+
+
+def test_step_and_steps_cannot_be_combined(alice: Caller, event: dict[str, Any]) -> None:
+    response = save_many(alice, event, ("a", 1), step={"name": "b", "result": 2})
+    assert pointers(response) == ["/steps"]
