@@ -7,7 +7,6 @@ import inspect
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
-from threading import Lock
 from typing import Any, TypeVar, cast
 from uuid import uuid4
 
@@ -22,9 +21,10 @@ from restante_agent.client import run_blocking
 from restante_agent.job.delivery import Delivery, RunningDelivery
 from restante_agent.job.failures import MAX_ROWS, PREFIX
 from restante_agent.job.handler_run import HandlerRun
+from restante_agent.job.save_queue import SaveQueue
 from restante_agent.job.state import check_name
 from restante_agent.job.step_results import MAX_BYTES, MAX_STEPS
-from restante_agent.job.store import StepStore, Work
+from restante_agent.job.store import StepStore, Work, save_all
 from restante_agent.types import ClaimedEvent, SavedAnswer, Step, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from restante_agent.types.inbox import Producer
@@ -146,7 +146,7 @@ class _MemoryStore(StepStore):
     is_test = True
 
     def __init__(self, saved: Mapping[str, Any], answers: Mapping[str, dict[str, Any]]) -> None:
-        self.saved, self._answers, self._lock = dict(saved), answers, Lock()
+        self.saved, self._answers = dict(saved), answers
         self.questions: dict[str, dict[str, Any]] = {}
         self._size = sum(len(_json.dumps(result)) for result in saved.values())
 
@@ -156,11 +156,15 @@ class _MemoryStore(StepStore):
     async def prepare(self, delivery: Delivery) -> None:
         pass
 
-    async def save(self, delivery: Delivery, step: Step) -> None:
-        size = len(_json.dumps(step["result"]))
-        if self._size + size > MAX_BYTES or step["name"] == f"{PREFIX}{MAX_ROWS + 1}":
+    def start_saving(self, queue: SaveQueue) -> None:
+        run_blocking(save_all(queue, self._save))
+
+    async def _save(self, _: Delivery, steps: list[Step]) -> None:
+        texts = {step["name"]: _json.dumps(step["result"]) for step in steps}
+        size = sum(map(len, texts.values()))
+        if self._size + size > MAX_BYTES or f"{PREFIX}{MAX_ROWS + 1}" in texts:
             raise errors.build_api_error({"pointer": "/step/result"}, status=413)
-        self.saved[step["name"]] = _json.copy(step["result"])
+        self.saved |= {name: _json.loads(text) for name, text in texts.items()}
         self._size += size
 
     def find_answer(self, delivery: Delivery, asked: Waiting) -> SavedAnswer | None:
@@ -179,8 +183,7 @@ class _MemoryStore(StepStore):
         return _GRACE_SECONDS
 
     def start(self, work: Work) -> None:
-        with self._lock:
-            run_blocking(work())
+        run_blocking(work())
 
 
 def _get_own(delivery: Delivery) -> RunningDelivery:

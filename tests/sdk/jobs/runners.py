@@ -23,7 +23,7 @@ from restante_agent.client import run_blocking
 from restante_agent.job import calls, steps
 from restante_agent.job.delivery import RunningDelivery
 from restante_agent.job.handler_run import HandlerRun, cancel_on_stop
-from restante_agent.job.store import StepStore
+from restante_agent.job.store import StepStore, save_all
 from restante_agent.types import ClaimedEvent, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from tests.sdk.jobs.interpreter import AsyncHandler, BlockingHandler
@@ -69,9 +69,13 @@ class World(StepStore):
     def is_ready(self, delivery):
         return True
 
-    async def save(self, delivery, step):
+    def start_saving(self, queue):
+        self.start(lambda: save_all(queue, self.save))
+
+    async def save(self, delivery, group):
         await self.sleep(SAVE_SECONDS)
-        self.record("saved", step["name"], json.loads(json.dumps(step["result"])))
+        for step in group:
+            self.record("saved", step["name"], json.loads(json.dumps(step["result"])))
 
     def stop_if_shutting_down(self, delivery):
         if self.is_shutting_down:

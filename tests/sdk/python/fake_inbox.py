@@ -314,7 +314,7 @@ class FakeInbox:
             return 200, {}, {"event_id": event_id, "status": "completed"}
         if action == "renew":
             seconds = body.get("lease_seconds", 60)
-            if step := body.get("step"):
+            for step in [body["step"]] if body.get("step") else body.get("steps", ()):
                 row.event["steps"] = {step["name"]: step["result"], **row.event.get("steps", {})}
                 seconds = body.get("lease_seconds", int(row.deadline - self.now()) + 1)
             row.deadline = self.now() + seconds

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from functools import partial
+from threading import get_ident
 from typing import Any
 
 import anyio
@@ -27,7 +29,7 @@ def is_in_task() -> bool:
 
     A running loop is no proof. Playwright's blocking API leaves one set in the caller's thread.
     """
-    with suppress(RuntimeError):
+    if asyncio._get_running_loop() is not None:  # noqa: SLF001 - unlike its twin, it raises no error
         return asyncio.current_task() is not None
     with suppress(RuntimeError):
         anyio.lowlevel.current_token()  # of Trio
@@ -37,10 +39,8 @@ def is_in_task() -> bool:
 
 def find_asyncio_loop() -> asyncio.AbstractEventLoop | None:
     """Return the event loop of the caller's task, or None unless that is a task of asyncio."""
-    with suppress(RuntimeError):
-        if task := asyncio.current_task():
-            return task.get_loop()
-    return None
+    loop = asyncio._get_running_loop()  # noqa: SLF001
+    return loop if loop is not None and asyncio.current_task(loop) else None
 
 
 def call_in_task(function: Callable[[], None]) -> None:
@@ -62,8 +62,14 @@ async def wait_until_done(
 
     Without `is_async`, this blocks.
     """
-    if future.done() or not is_async:
+    if future.done():
+        return
+    if not is_async:
         wait([future], timeout_seconds)
+        return
+    if timeout_seconds is None and (loop := find_asyncio_loop()):  # Each step waits in this way.
+        future.add_done_callback(partial(_wake, waiter := loop.create_future(), get_ident()))
+        await waiter
         return
     done, call_soon = anyio.Event(), get_call_soon()
 
@@ -74,3 +80,11 @@ async def wait_until_done(
     future.add_done_callback(wake)
     with anyio.move_on_after(timeout_seconds):
         await done.wait()
+
+
+def _wake(waiter: asyncio.Future[None], thread: int, _: object = None) -> None:
+    with suppress(RuntimeError):  # The event loop has ended.
+        if get_ident() != thread:
+            waiter.get_loop().call_soon_threadsafe(_wake, waiter, thread)
+        elif not waiter.done():
+            waiter.set_result(None)

@@ -13,6 +13,7 @@ from typing import Any
 from restante_agent._internal import checks
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.event_loops import get_call_soon
+from restante_agent._internal.garbage import count_received
 from restante_agent._internal.handler_context import HandlerContext
 from restante_agent._internal.logs import log
 from restante_agent._internal.tracebacks import hide_locals
@@ -163,6 +164,7 @@ class Receiver:
         return await self._deliver(runtime, decode(ClaimedEvent, message.body), deadline)
 
     def _verify(self, request: Request) -> Message | ChallengeResponse:
+        count_received(len(request.body))
         return self._verifier.verify(request.method, request.url, request.headers, request.body)
 
     async def _deliver(self, runtime: Runtime, event: ClaimedEvent, deadline: Deadline) -> Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import copy_context
+from functools import partial
 from threading import Thread
 from typing import Any
 
@@ -16,7 +17,8 @@ from restante_agent.callbacks.runtimes import Runtime
 from restante_agent.client import AsyncClient, Client, run_blocking
 from restante_agent.job import outcomes
 from restante_agent.job.delivery import RunningDelivery
-from restante_agent.job.store import StepStore, Work
+from restante_agent.job.save_queue import SaveQueue
+from restante_agent.job.store import StepStore, Work, describe_steps, save_all
 from restante_agent.types import RenewResult, Step, StopReason
 from restante_agent.types.outcomes import Outage, Release
 
@@ -25,7 +27,7 @@ _MIN_TIMEOUT_SECONDS = 2.0
 
 
 class CallbackStepSaver(StepStore):
-    """The store of one request. Its saves each block a thread of their own.
+    """The store of one request. Its saves block a thread of their own.
 
     After a saved or failed step and half of the request's time, it hands the event back instead of starting
     a step that the timeout could cut off. The next request continues with all of its time.
@@ -61,10 +63,13 @@ class CallbackStepSaver(StepStore):
             raise _make_outage(delivery, error, "reach the API before a step") from None
         self._has_access = True
 
-    async def save(self, delivery: RunningDelivery, step: Step) -> None:
+    def start_saving(self, queue: SaveQueue) -> None:
+        self.start(partial(save_all, queue, self._save))
+
+    async def _save(self, delivery: RunningDelivery, steps: list[Step]) -> None:
         run = delivery.unsent_run
         try:
-            renewed = self._renew(delivery, delivery.generation, step=step, run=run)
+            renewed = self._renew(delivery, delivery.generation, run=run, **describe_steps(steps))
             delivery.record_step(renewed, run)
             self._has_saved = True
             if renewed.cancel_requested:
@@ -75,7 +80,7 @@ class CallbackStepSaver(StepStore):
             delivery.stop(StopReason.LEASE_LOST)
             delivery.raise_if_stopped()
         except errors.RestanteError as error:
-            raise _make_outage(delivery, error, f"save the step {step['name']!r}") from None
+            raise _make_outage(delivery, error, f"save the step {steps[0]['name']!r}") from None
 
     def stop_if_shutting_down(self, delivery: RunningDelivery) -> None:
         pass  # The web server decides when a request ends.

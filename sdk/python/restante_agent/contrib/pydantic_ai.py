@@ -199,7 +199,7 @@ async def _call_model(run: AgentRun, body: Function, messages: list[ModelMessage
     """Save a response. Of a job that runs at the provider, save only the start and the end."""
     call = partial(_call_and_report, run, body)
     if messages and _is_in_background(messages[-1]) and not run.has_next_response:
-        await run.held.save(is_async=True)
+        await run.save_responses()
         polled = await call()
         if _is_in_background(_load_response(polled)):
             return polled

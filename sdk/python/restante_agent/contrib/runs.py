@@ -163,6 +163,11 @@ class AgentRun:
         self.turn, self._responded_at = self.turn + 1, next(_ticks)
         return saved["result"]
 
+    async def save_responses(self) -> None:
+        """Make the responses so far final."""
+        state = self.delivery.job.state
+        await state.wait_for(state.save_held(self.held), is_async=True)
+
     async def call_tool(self, place: str, function: Function) -> Any:
         """Like `call`, but refuse a change of the context. Only `end_tools` can cancel it.
 
@@ -202,7 +207,7 @@ class AgentRun:
         async def call() -> dict[str, Any]:
             return {"result": await function()}
 
-        saved = await self._perform(place, call, is_held=can_repeat and bool(self.held.results))
+        saved = await self._perform(place, call, is_held=can_repeat and bool(self.held.steps))
         return saved["result"]
 
     def report(self, input_tokens: int, output_tokens: int, cost_usd: float | None = None) -> None:

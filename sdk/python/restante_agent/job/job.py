@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from functools import partial
+from contextlib import nullcontext, suppress
+
+import anyio
 
 from restante_agent import errors
+from restante_agent._internal.event_loops import wait_until_done
 from restante_agent.job.error_copies import list_causes
 from restante_agent.job.questions import Questions
 from restante_agent.job.state import RunState, StepDelivery
@@ -50,7 +52,13 @@ class Job:
                 if not is_complete and state.has_unsaved_failures():
                     await self._save_failures(is_async=is_async)
         finally:
-            await state.background.wait(is_async=is_async)
+            await self._wait_for_store(is_async=is_async)
+
+    async def _wait_for_store(self, *, is_async: bool) -> None:
+        """Wait until each finished step is saved or cannot be, even during a cancellation."""
+        for work in filter(None, (self.state.saves.last, self.state.preparing)):
+            with anyio.CancelScope(shield=True) if is_async else nullcontext():
+                await wait_until_done(work, is_async=is_async)
 
     def _ask_for_retry(self, failure: object, *, is_rejection: bool) -> None:
         state, causes = self.state, list_causes(failure)
@@ -69,7 +77,7 @@ class Job:
             remaining = [held for in_step in self.state.held.values() for held in in_step]
         for held in remaining:
             if is_complete or not held.has_failed:
-                held.start_saving()
+                self.state.save_held(held)
 
     async def _save_failures(self, *, is_async: bool) -> None:
         calls, cause = self.calls, self.calls.cause
@@ -77,6 +85,6 @@ class Job:
             cause, Waiting
         ):  # Without its failures, the next run could miss the question.
             calls.raised = None
-        save = partial(self.state.save_failures, has_ended=isinstance(cause, Waiting | Release))
+        saving = self.state.save_failures(has_ended=isinstance(cause, Waiting | Release))
         with suppress(Exception, errors.HandlerExit):  # It has interrupted the run.
-            await self.state.background.run(save, is_async=is_async)
+            await self.state.wait_for(saving, is_async=is_async)

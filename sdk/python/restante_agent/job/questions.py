@@ -60,7 +60,7 @@ class Questions:
             await state.unread.wait_to_ask(name, is_async=is_async)
             await state.check_copies(is_async=is_async)
             state.unawaited.check_dropped()
-            await state.save_held(is_async=is_async)
+            await state.save_needed(is_async=is_async)
             self._calls.raise_if_stopped()
             await self._wait(asked, is_async=is_async)
         if mismatch := _find_mismatch(asked, saved):

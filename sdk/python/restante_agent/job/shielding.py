@@ -13,7 +13,7 @@ import asyncio.timeouts
 import sys
 import traceback
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, NamedTuple
 
 import anyio
@@ -57,14 +57,16 @@ class Shields:
             return Finished(await awaitable)
         task, cancellation = _FunctionTask(_catch_errors(awaitable)), None
         deadline = anyio.current_effective_deadline()
-        with anyio.CancelScope() as scope:
+        with ExitStack() as stack:
             while not task.done():
                 wait = _Wait()
                 task.add_done_callback(wait.end)
                 try:
                     await wait
                 except asyncio.CancelledError as error:
-                    cancellation, scope.shield = cancellation or error, True
+                    if cancellation is None:
+                        cancellation = error
+                        stack.enter_context(anyio.CancelScope(shield=True))
                     self._cancel(call, task, wait, deadline - call.loop.time())
         result, raised = (None, asyncio.CancelledError()) if task.cancelled() else task.result()
         if call.is_cancelled and not isinstance(raised, asyncio.CancelledError):

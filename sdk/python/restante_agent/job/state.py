@@ -16,8 +16,9 @@ from restante_agent.client import run_blocking
 from restante_agent.job.calls import Call, Calls
 from restante_agent.job.failures import Failures
 from restante_agent.job.held_results import HeldResults
-from restante_agent.job.step_results import describe_changed_error, describe_refusal
-from restante_agent.job.store import Background, StepStore
+from restante_agent.job.save_queue import SaveQueue
+from restante_agent.job.step_results import describe_changed_error
+from restante_agent.job.store import StepStore
 from restante_agent.job.unawaited_calls import UnawaitedCalls
 from restante_agent.job.unread_answers import UnreadAnswers
 from restante_agent.types import ClaimedEvent, Step, StopReason
@@ -58,11 +59,12 @@ class RunState:
         self.delivery, self.store = delivery, store
         self.get_grace_seconds = partial(store.get_grace_seconds, delivery)
         self.calls = Calls(self.get_grace_seconds)
-        self.background = Background(store, self.calls)
+        self.saves = SaveQueue(delivery, self.calls)
+        self.preparing: Future[None] | None = None
         self.unawaited = UnawaitedCalls(self.calls)
         self.unread = UnreadAnswers(delivery, store, self.calls)
         self.failures = Failures(delivery.event, self.unread.read)
-        self.new_results: dict[str, Any] = {}
+        self.new_results = self.saves.results
         self.held: dict[Call | None, list[HeldResults]] = {}
         self.used_names: set[tuple[str, str]] = set()
         self._saving_failures: Future[None] | None = None
@@ -115,7 +117,7 @@ class RunState:
 
     def hold(self, is_needed: Callable[[], bool]) -> HeldResults:
         """Return a place for results that the next new call in the caller's step saves."""
-        held = HeldResults(self.background, self.save_result, is_needed)
+        held = HeldResults(is_needed)
         with self.calls.lock:
             self.held.setdefault(self.calls.current_step, []).append(held)
         return held
@@ -124,58 +126,90 @@ class RunState:
         """Save the results of a run that has ended well."""
         if self.calls.has_ended:  # `Job.finish` saves them.
             return
-        await held.save(is_async=True)
+        await self.wait_for(self.save_held(held), is_async=True)
         with self.calls.lock, suppress(ValueError):
             self.held.get(self.calls.current_step, []).remove(held)
 
-    async def save_held(self, own: HeldResults | None = None, *, is_async: bool) -> None:
+    async def save_needed(self, own: HeldResults | None = None, *, is_async: bool) -> None:
         """Save the results that a new call rests on, unless it joins them because they are its `own`."""
         for step in (*self.calls.list_enclosing(), None) if self.held else ():
             for held in self.held.get(step, []).copy():
                 if held is own:
-                    await held.wait(is_async=is_async)
+                    await self.wait_for(held.saving, is_async=is_async)
                 elif held.is_needed():
-                    await held.save(is_async=is_async)
+                    await self.wait_for(self.save_held(held), is_async=is_async)
 
-    async def save_result(self, step: Step) -> None:
-        """Save a step's result. Call this in the background."""
-        await self.save_failures()  # The result may belong to their fallback.
-        await self.save(step)
-        self.new_results[step["name"]] = step["result"]
+    def save_held(self, held: HeldResults) -> Future[None] | None:
+        """Start to save held results. Return the latest save of any of them."""
+        with self.calls.lock:
+            while held.steps:
+                held.saving = self._add_result(held.steps.pop(0))
+        self._start_saving()
+        return held.saving
 
-    async def save(self, step: Step) -> None:
-        """Save a result or a row of failures. Call this in the background."""
-        try:
-            await self.store.save(self.delivery, step)
-        except errors.CONTENT_ERRORS as error:
-            refusal = describe_refusal(step, error)
-            self.calls.record(refusal)  # The handler may no longer wait for the step.
-            raise refusal from error
+    def save_result(self, step: Step) -> Future[None]:
+        """Start to save a step's result."""
+        with self.calls.lock:
+            saving = self._add_result(step)
+        self._start_saving()
+        return saving
 
-    async def save_failures(self, *, has_ended: bool = False) -> None:
-        """Save the next row of failures, if there is one. Call this in the background."""
-        while True:
-            with self.calls.lock:
-                if (earlier := self._saving_failures) is None or earlier.done():
-                    if earlier is not None:
-                        earlier.result()  # The log must not have a gap.
-                    if (row := self.failures.take_row(has_ended=has_ended)) is None:
-                        return
-                    saving = self._saving_failures = Future()
-                    break
-            await wait_until_done(earlier, is_async=is_in_task())
-        try:
-            await self.save(row)
-        except BaseException as error:
-            saving.set_exception(error)
-            raise
-        saving.set_result(None)
+    def save_failures(self, *, has_ended: bool = False) -> Future[None] | None:
+        """Start to save the next row of failures, if there is one. Return the latest row's save."""
+        with self.calls.lock:
+            self._add_failures(has_ended=has_ended)
+        self._start_saving()
+        return self._saving_failures
 
     def has_unsaved_failures(self, before: str | None = None) -> bool:
         """Return whether `save_failures` has work that is due, perhaps `before` a step's start."""
         with self.calls.lock:
             is_saving = self._saving_failures is not None and not self._saving_failures.done()
             return is_saving or self.failures.is_unsaved(before)
+
+    def prepare(self) -> Future[None]:
+        """Let the store get ready for a step, in the background."""
+
+        async def prepare() -> None:
+            failure: BaseException | None = errors.Stopped(StopReason.SHUTDOWN)  # if cancelled
+            try:
+                await self.store.prepare(self.delivery)
+                failure = None
+            except (Exception, errors.HandlerExit) as error:  # noqa: BLE001 - the handler gets it
+                failure = error
+            finally:
+                done.set_result(None) if failure is None else done.set_exception(failure)
+
+        with self.calls.lock:  # Parallel steps share one request.
+            done, is_new = self.preparing, False
+            if done is None or done.done():
+                done = self.preparing = Future()
+                is_new = True
+        if is_new:
+            self.store.start(prepare)
+        return done
+
+    async def wait_for(self, work: Future[None] | None, *, is_async: bool) -> None:
+        """Wait for the store. Its error interrupts the run, and a cancellation ends only the wait."""
+        if work is not None:
+            await wait_until_done(work, is_async=is_async)
+            if (failure := work.exception()) is not None:
+                await self.calls.interrupt(failure, is_async=is_async)
+
+    def _add_result(self, step: Step) -> Future[None]:
+        self._add_failures()  # The result may belong to their fallback.
+        return self.saves.add(step)
+
+    def _add_failures(self, *, has_ended: bool = False) -> None:
+        if row := self.failures.take_row(has_ended=has_ended):
+            self._saving_failures = self.saves.add(row)
+
+    def _start_saving(self) -> None:
+        if self.saves.needs_store():
+            try:
+                self.store.start_saving(self.saves)
+            except RuntimeError as error:  # For example, the process has too many threads.
+                self.saves.finish(error)
 
 
 def check_name(kind: str, name: object) -> None:

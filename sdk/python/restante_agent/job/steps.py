@@ -43,13 +43,15 @@ class Steps:
     @property
     def is_waiting(self) -> bool:
         """Whether the steps only wait for the server, and so do no work that needs a lease."""
-        with self._calls.lock:
-            return bool(self._state.background.pending) and not self._running_functions
+        preparing = self._state.preparing
+        is_preparing = preparing is not None and not preparing.done()
+        return (is_preparing or self._state.saves.last is not None) and not self._running_functions
 
     @property
     def saved(self) -> Mapping[str, Any]:
         """The results of this run and of earlier ones."""
-        return ChainMap(self._delivery.event.steps or {}, self._state.new_results)  # type: ignore[arg-type]
+        earlier, new = self._delivery.event.steps, self._state.new_results
+        return ChainMap(earlier, new) if earlier else new  # type: ignore[arg-type]
 
     def run(self, name: str, function: Callable[[], Any], result_type: Any) -> Any:
         """Return the step's result, or in an async task a coroutine that returns it."""
@@ -156,17 +158,17 @@ class Steps:
             self._counted.add(name)
         if is_too_many:
             await self._calls.interrupt(describe_step_limit(name), is_async=is_async)
-        await state.save_held(held, is_async=is_async)
+        await state.save_needed(held, is_async=is_async)
         if state.has_unsaved_failures(before=name):
             self._calls.raise_if_stopped()
-            await state.background.run(state.save_failures, is_async=is_async)
+            await state.wait_for(state.save_failures(), is_async=is_async)
         if not self._running_functions:
             store.stop_if_shutting_down(delivery)
         while True:
             self._calls.raise_if_stopped()
             if store.is_ready(delivery):
                 return await self._calls.raise_if_interrupted(is_async=is_async)
-            await state.background.run(partial(store.prepare, delivery), is_async=is_async)
+            await state.wait_for(state.prepare(), is_async=is_async)
 
     async def _run_function(
         self,
@@ -194,11 +196,11 @@ class Steps:
             step = Step(name=call.name, result=plain)
             with anyio.CancelScope(shield=True) if cancellation else nullcontext():
                 if held is None:
-                    await state.background.run(partial(state.save_result, step), is_async=is_async)
+                    await state.wait_for(state.save_result(step), is_async=is_async)
                 else:
-                    held.add(step)
+                    held.steps.append(step)
                     if cancellation:
-                        await held.save(is_async=is_async)
+                        await state.wait_for(state.save_held(held), is_async=is_async)
         if cancellation is not None:
             raise cancellation
         return self.saved.get(call.name, plain)  # Another result can arrive with a resumed lease.

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from concurrent.futures import Future
 from typing import Any, Protocol
 
-import anyio
-
 from restante_agent import errors
-from restante_agent._internal.event_loops import wait_until_done
-from restante_agent.job.calls import Calls
+from restante_agent.job.save_queue import SaveQueue
 from restante_agent.types import SavedAnswer, Step, StopReason
 from restante_agent.types.outcomes import Waiting
 
@@ -34,8 +30,8 @@ class StepStore(Protocol):
     async def prepare(self, delivery: Any) -> None:
         """Wait until a step may start or the handler should stop, or raise a `HandlerExit`."""
 
-    async def save(self, delivery: Any, step: Step) -> None:
-        """Save a step. Raises one of `CONTENT_ERRORS` if it is refused, or else a `HandlerExit`."""
+    def start_saving(self, queue: SaveQueue) -> None:
+        """Save a queue's steps in the background, until it is empty. Any thread may call this."""
 
     def find_answer(self, delivery: Any, asked: Waiting) -> SavedAnswer | None:
         """Return the answer that is saved under a question's name."""
@@ -49,56 +45,23 @@ class StepStore(Protocol):
         """Return how long to wait for a step or a branch that may never end."""
 
     def start(self, work: Work) -> None:
-        """Run work that calls `prepare` or `save` in the background. Any thread may call this."""
+        """Run work that calls `prepare` in the background. Any thread may call this."""
 
 
-class Background:
-    """The work that one run has given to its store. Each error of that work interrupts the run."""
-
-    def __init__(self, store: StepStore, calls: Calls) -> None:
-        self._store, self._calls = store, calls
-        self.pending: set[Future[None]] = set()
-
-    async def run(self, work: Callable[[], Awaitable[None]], *, is_async: bool) -> None:
-        """Run `work` in the store, and wait for it. A cancellation ends only the wait."""
-        await self.wait_for(self.start(work), is_async=is_async)
-
-    def start(self, work: Callable[[], Awaitable[None]]) -> Future[None]:
-        """Run `work` in the store."""
-        future: Future[None] = Future()
-
-        async def run_work() -> None:
-            failure: BaseException | None = errors.Stopped(StopReason.SHUTDOWN)  # if cancelled
-            try:
-                await work()
-                failure = None
-            except (Exception, errors.HandlerExit) as error:  # noqa: BLE001 - the handler gets it
-                failure = error
-            finally:
-                self._end(future, failure)
-
-        self.pending.add(future)
+async def save_all(queue: SaveQueue, save: Callable[[Any, list[Step]], Awaitable[None]]) -> None:
+    """Empty a queue with a function that raises one of `CONTENT_ERRORS`, or else a `HandlerExit`."""
+    has_more = True
+    while has_more:
+        failure: BaseException | None = errors.Stopped(StopReason.SHUTDOWN)  # if it is cancelled
         try:
-            self._store.start(run_work)
-        except Exception as error:  # noqa: BLE001 - for example, the process has too many threads
-            self._end(future, error)
-        return future
+            await save(queue.delivery, queue.take())
+            failure = None
+        except (Exception, errors.HandlerExit) as error:  # noqa: BLE001 - the handler gets it
+            failure = error
+        finally:
+            has_more = queue.finish(failure)
 
-    async def wait_for(self, future: Future[None], *, is_async: bool) -> None:
-        """Wait for work that has started."""
-        await wait_until_done(future, is_async=is_async)
-        if (failure := future.exception()) is not None:
-            await self._calls.interrupt(failure, is_async=is_async)
 
-    async def wait(self, *, is_async: bool) -> None:
-        """Wait until each finished step is saved or cannot be, even during a cancellation."""
-        for future in self.pending.copy():
-            if is_async:
-                with anyio.CancelScope(shield=True):
-                    await wait_until_done(future, is_async=True)
-            else:
-                await wait_until_done(future, is_async=False)
-
-    def _end(self, future: Future[None], failure: BaseException | None) -> None:
-        self.pending.discard(future)
-        future.set_result(None) if failure is None else future.set_exception(failure)
+def describe_steps(steps: list[Step]) -> dict[str, Any]:
+    """Return the argument of a renewal that saves these steps."""
+    return {"step": steps[0]} if len(steps) == 1 else {"steps": steps}

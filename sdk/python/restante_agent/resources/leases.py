@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from restante_agent import types
+from restante_agent._internal.garbage import count_received
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import Request, Response, parse_json_body
 from restante_agent._json import loads_keeping_numbers, to_json_value
@@ -130,6 +131,7 @@ class LeaseCalls(Resource[Mode]):
         parse_claim = build_parser(types.Claim, sent_at=get_lease_start, results=lambda _: ())
 
         def parse(response: Response) -> types.Claim:
+            count_received(len(response.content))
             claim = _keep_answers_exact(parse_claim(response), response)
             return replace(claim, results=decode_results(claim.raw.get("results") or []))
 
@@ -212,12 +214,14 @@ class LeaseCalls(Resource[Mode]):
         lease_seconds: int | None = None,
         progress: Mapping[str, Any] | str | None = None,
         step: types.Step | None = None,
+        steps: Sequence[types.Step] | None = None,
         run: types.RunReport | None = None,
     ) -> Call[types.RenewResult]:
         """Extend a lease, and optionally report `progress` (a text or a JSON object of at most 4 KiB).
 
         `step` is ``{"name": ..., "result": ...}``, which later claims return in the event's `steps`.
         The first result of a name stays. Without `lease_seconds`, the lease's end does not change.
+        `steps` saves several in its place, whose results must be plain JSON.
 
         Raises:
             PayloadTooLarge: The event's steps, questions and answers together exceed 8 MiB.
@@ -226,7 +230,7 @@ class LeaseCalls(Resource[Mode]):
 
         """
         settlement = types.Settlement(
-            event_id, claim_generation, types.Renew(lease_seconds, progress, step), run
+            event_id, claim_generation, types.Renew(lease_seconds, progress, step, steps), run
         )
         return build_settle_call(self.session, settlement)
 
@@ -392,7 +396,9 @@ def build_settle_call(session: ApiSession, item: types.Settlement, **extra: obje
         method="POST",
         path=f"/api/v1/agents/{session.require_agent_id()}/inbox/{event_id}/{operation}",
         body=body | build_body(**extra),
-        probe=_build_probe(session) if operation == "ack" or "step" in body else None,
+        probe=_build_probe(session)
+        if operation == "ack" or body.keys() & {"step", "steps"}
+        else None,
     )
 
     def recover(error: ApiError) -> object:
@@ -422,9 +428,10 @@ def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
             operation, fields = "release", {"ask": ask}
         case Reject():
             operation, fields = "reject", {"reason": action.reason}
-        case types.Renew(lease_seconds, progress, step):
+        case types.Renew(lease_seconds, progress, step, steps):
             operation = "renew"
             fields = {"lease_seconds": lease_seconds, "progress": wrap_progress(progress)}
+            fields["steps"] = steps and list(steps)
             if step is not None:
                 fields["step"] = {key: to_json_value(value, key) for key, value in step.items()}
         case _:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -157,11 +157,12 @@ class Step(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """Extend the lease, and optionally save `progress` or a `step`, as `Client.renew` does."""
+    """Extend the lease, and optionally save `progress`, a `step` or `steps`, as `Client.renew` does."""
 
     lease_seconds: int | None = None
     progress: Mapping[str, Any] | str | None = None
     step: Step | None = field(default=None, repr=False)
+    steps: Sequence[Step] | None = field(default=None, repr=False)
 
 
 def wrap_progress(progress: object) -> object:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
+import anyio
 import httpx2
 import pytest
 
 from restante_agent import AsyncClient, errors
+from restante_agent.job.calls import Calls
+from restante_agent.job.save_queue import SaveQueue
 from restante_agent.worker import step_batches
-from restante_agent.worker.step_batches import StepBatcher
+from restante_agent.worker.step_batches import Save, StepBatcher
 from tests.sdk.python.fake_inbox import request_bodies
 from tests.sdk.python.fake_responses import AGENT, BASE, SECRET, problem
 from tests.sdk.python.fake_server import transport_for
@@ -35,11 +39,22 @@ class Jobs:
 
         http = httpx2.AsyncClient(transport=httpx2.MockTransport(handle))
         api = AsyncClient(BASE, AGENT, SECRET, http_client=http, max_retries=0)
-        self.batcher = StepBatcher(api)
+        self.batcher, self.outcomes = StepBatcher(api, self.start, self.end, lambda: False), {}
+
+    def start(self, work):
+        self.task = asyncio.create_task(work())
+
+    def end(self, save, outcome):
+        self.outcomes[save.queue].set_result(outcome)
 
     def save(self, job, name="step", result=1, generation=1):
-        step = {"name": name, "result": result}
-        return asyncio.ensure_future(self.batcher.send(self.ids[job], generation, step, None))
+        event = SimpleNamespace(event_id=self.ids[job])
+        delivery = SimpleNamespace(event=event, generation=generation, unsent_run=None)
+        queue = SaveQueue(delivery, Calls(lambda: 0))
+        queue.add({"name": name, "result": result})
+        self.outcomes[queue] = asyncio.Future()
+        self.batcher.add(Save(queue))
+        return self.outcomes[queue]
 
     async def start_slow_save(self):
         self.slow = self.save(0, "slow")
@@ -78,11 +93,20 @@ async def test_slow_request_holds_up_no_other_job(jobs, monkeypatch):
     await jobs.finish()
 
 
-async def test_large_result_and_second_step_of_an_event_are_sent_alone(inbox, jobs):
-    waiting = jobs.save(1, "a")
-    await asyncio.gather(jobs.save(1, "b"), jobs.save(2, result="x" * 100_000))
+async def test_requests_in_flight_are_limited(inbox, jobs, monkeypatch):
+    monkeypatch.setattr(step_batches, "MAX_WAIT_SECONDS", 0)
+    monkeypatch.setattr(step_batches, "MAX_REQUESTS", 1)
+    waiting = jobs.save(1)
+    await anyio.wait_all_tasks_blocked()
+    assert not waiting.done()
     await jobs.finish(waiting)
-    assert list_steps(inbox)[1:3] == [{"a": 1, "b": 1}, {"step": "x" * 100_000}]
+    assert list_steps(inbox)[:2] == [{"slow": 1}, {"step": 1}]
+
+
+async def test_large_result_is_sent_alone(inbox, jobs):
+    await jobs.finish(jobs.save(1), jobs.save(2, result="x" * 100_000), jobs.save(3))
+    assert list_steps(inbox)[1:] == [{"step": 1}, {"step": "x" * 100_000}, {"step": 1}]
+    assert not request_bodies(inbox, "/settle")
 
 
 async def test_refused_step_fails_only_its_own_job(inbox, jobs):
