@@ -87,13 +87,29 @@ async def gather_in_second_loop(delivery: Delivery) -> list[int]:
         gather_in_second_loop,
     ],
 )
-def test_each_new_step_costs_one_request_in_every_context(
+def test_each_new_step_costs_at_most_one_request_in_every_context(
     server: FakeServer, tmp_path: Path, handler: Any
 ) -> None:
     row = server.inbox.rows[server.inbox.publish(steps={"b": 2})]
     run_agent(server, handler, tmp_path, lease_seconds=HOUR)
     assert (row.result, row.event["steps"]) == ([1, 2, 1], {"a": 1, "b": 2, "c": 1})
-    assert row.effects == ["renew", "renew", "ack"]
+    assert row.effects in (["renew", "renew", "ack"], ["renew", "ack"])
+
+
+def test_parallel_steps_share_requests_and_return_only_when_stored(
+    server: FakeServer, tmp_path: Path
+) -> None:
+    row = server.inbox.rows[server.inbox.publish()]
+
+    async def handle(delivery: Any) -> bool:
+        async def is_stored(name: str) -> bool:
+            await delivery.step(name, lambda: "x" * 1000)
+            return name in row.event["steps"]
+
+        return all(await asyncio.gather(*(is_stored(str(number)) for number in range(1000))))
+
+    run_agent(server, handle, tmp_path, lease_seconds=HOUR)
+    assert (row.result, row.effects.count("renew")) == (True, 10)
 
 
 @pytest.mark.parametrize("outcome", [None, Release()])
