@@ -53,9 +53,12 @@ class TestStore {
 
   async prepare() {}
 
-  async save(_delivery, { name, result }) {
-    this.#bytes += jsonSize(result);
-    if (this.#bytes <= LIMIT_BYTES && name !== `${PREFIX}${MAX_ROWS + 1}`) return true;
+  async save(_delivery, { steps }) {
+    const bytes = steps.reduce((sum, { result }) => sum + jsonSize(result), this.#bytes);
+    if (bytes <= LIMIT_BYTES && steps.every(({ name }) => name !== `${PREFIX}${MAX_ROWS + 1}`)) {
+      this.#bytes = bytes;
+      return true;
+    }
     const fields = { pointer: "/step/result", limit_bytes: LIMIT_BYTES };
     throw new PayloadTooLarge(/** @type {any} */ ({ status: 413, slug: "payload-too-large", fields }));
   }

@@ -111,7 +111,7 @@ export class Client {
   async renew(...args) {
     const fields = readLeaseArguments("renew", args);
     fields.progress = toProgress(fields.progress);
-    const options = { expects: "lease_remaining_ms", probeOn413: "step" in fields };
+    const options = { expects: "lease_remaining_ms", probeOn413: "step" in fields || "steps" in fields };
     const response = await sendLease(this.core, "renew", fields, options);
     return { ...parseBody(response), sent_at: response.sentAt };
   }

@@ -42,6 +42,8 @@ export function toBatchFields(options) {
 function toItem(item) {
   if (!isClaimedEvent(item)) return item;
   const options = Object.entries(item).filter(([name]) => OPTIONS.includes(toSnakeCase(name)));
+  // An event's own `steps` is an object of the saved results.
+  if (Array.isArray(item.steps)) options.push(["steps", item.steps]);
   return { event_id: item.event_id, claim_generation: item.claim_generation, ...Object.fromEntries(options) };
 }
 

@@ -10,13 +10,13 @@ import { checkNames, omitUndefined, toFields } from "./options.js";
 import { FIRST_WAIT_SECONDS } from "./outage.js";
 import { isTemporary, settleOnce } from "./settle.js";
 import { sendAlone } from "./step_batches.js";
-import { sendStep } from "./step_store.js";
+import { sendSteps } from "./step_store.js";
 import { retryDelay, systemClock } from "./timing.js";
 import { TimestampError, VerificationError, Verifier } from "./verifier.js";
 
 /**
  * @import { ReceiverOptions } from "../callbacks.js"
- * @import { FinishedStep, Handler, Log, Outcome, SdkError, Settlement, StepStore } from "./types.js"
+ * @import { Handler, Log, Outcome, SdkError, Settlement, StepGroup, StepStore } from "./types.js"
  */
 
 const OPTIONS = ["secrets", "client", "jwks", "origin", ...Object.keys(HANDLER_OPTIONS)];
@@ -241,14 +241,13 @@ class CallbackStepStore {
 
   /**
    * @param {Delivery} delivery
-   * @param {FinishedStep} step
+   * @param {StepGroup} group
    */
-  async save(delivery, step) {
+  async save(delivery, group) {
     while (!delivery.handlerRun.isClosed) {
       const client = limitWaits(this.#getClient(), delivery);
       try {
-        await sendStep((save) => sendAlone(client, save), delivery, step);
-        return true;
+        return await sendSteps((save) => sendAlone(client, save), delivery, group);
       } catch (error) {
         if (errors.isContentError(error)) throw error;
         if (error instanceof errors.StaleClaim) {

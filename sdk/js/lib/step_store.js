@@ -1,4 +1,4 @@
-/** Sending a step's result to the server. This file has the StepStore of a worker, and receiver.js has that of a callback. */
+/** Sending the results of steps to the server. This file has the StepStore of a worker, and receiver.js has that of a callback. */
 import * as errors from "./errors.js";
 import { isTemporary } from "./settle.js";
 import { StepBatcher } from "./step_batches.js";
@@ -7,24 +7,28 @@ import { retryDelay } from "./timing.js";
 /**
  * @import { Worker } from "./agent.js"
  * @import { Delivery } from "./job/delivery.js"
- * @import { FinishedStep, StepStore } from "./types.js"
+ * @import { Save } from "./step_batches.js"
+ * @import { RenewResponse, SettleResult, StepGroup, StepStore } from "./types.js"
  */
 
 const MAX_RETRY_SECONDS = 5;
 
 /**
- * Save a step, and apply the response. It never shares a request with a renewal, so it cannot delay or fail one.
- * @param {StepBatcher["send"]} send
+ * Save steps, and apply the response. They never share a request with a renewal, so they cannot delay or fail one.
+ * Return false if `send` has dropped them.
+ * @param {(save: Save) => Promise<RenewResponse | SettleResult | null>} send
  * @param {Delivery} delivery
- * @param {FinishedStep} step
+ * @param {StepGroup} group
  */
-export async function sendStep(send, delivery, step) {
+export async function sendSteps(send, delivery, group) {
   const { event, generation, run } = delivery;
-  const response = await send({ eventId: event.event_id, claimGeneration: generation, step, run });
+  const response = await send({ eventId: event.event_id, claimGeneration: generation, group, run });
+  if (!response) return false;
   // The server forgives earlier failures after a step.
   event.attempts = response.attempts ?? event.attempts;
   event.max_attempts = response.max_attempts ?? event.max_attempts;
   if (response.cancel_requested) delivery.stop("cancel_requested");
+  return true;
 }
 
 /**
@@ -56,16 +60,17 @@ export class WorkerStepStore {
   /**
    * Retry for as long as the lease can be resumed, because giving up would waste the step's work.
    * @param {Delivery} delivery
-   * @param {FinishedStep} step
+   * @param {StepGroup} group
    */
-  async save(delivery, step) {
+  async save(delivery, group) {
     const worker = this.#worker;
+    const send = (save) => this.#batcher.send(save, () => this.#isOver(delivery));
     for (let failures = 0; !this.#isOver(delivery); failures += 1) {
       const { generation } = delivery;
       const hasChanged = () => delivery.generation !== generation || this.#isOver(delivery);
       let retryAfter = null;
       try {
-        await sendStep((save) => this.#batcher.send(save), delivery, step);
+        if (!(await sendSteps(send, delivery, group))) break;
         worker.leases.recordServerReached();
         return true;
       } catch (error) {

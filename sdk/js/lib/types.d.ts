@@ -115,6 +115,13 @@ export interface Ending {
   outcome?: Outcome | null;
 }
 
+/** Steps of one run that are saved in order, or not at all. */
+export interface StepGroup {
+  steps: wire.FinishedStep[];
+  /** The size of their JSON. */
+  bytes: number;
+}
+
 /** Where a HandlerRun saves the results of steps. */
 export interface StepStore {
   log: Log;
@@ -123,8 +130,8 @@ export interface StepStore {
   readonly isStopping?: boolean;
   /** Resolve when a step can start, or when the handler must stop. Any error interrupts the run. */
   prepare(delivery: Delivery): Promise<void>;
-  /** Return true once the step is stored, or false if the handler must stop. Throws an ApiError for a refused step. */
-  save(delivery: Delivery, step: wire.FinishedStep): Promise<boolean>;
+  /** Return true once the group is stored, or false if the handler must stop. Throws an ApiError for a refused step. */
+  save(delivery: Delivery, group: StepGroup): Promise<boolean>;
   /** Return how long to wait for a step or a branch that may never end. */
   getGraceSeconds(delivery: Delivery): number;
   /** After the handler has ended, wait for `finished`, but not beyond `seconds` or the end of the lease. */

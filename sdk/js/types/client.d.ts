@@ -125,7 +125,9 @@ type RenewOptions = Omit<LeaseOptions<wire.RenewItem>, "progress"> & { progress?
 /** An event from claim(). */
 type LeasedEvent = Pick<wire.ClaimedEvent, "event_id" | "claim_generation" | "project">;
 /** The items of a batch. Each can also be a claimed event, or a copy with options, as in `{ ...event, result }`. */
-type Items<Item> = Iterable<Item | (LeasedEvent & Omit<LeaseOptions<Item>, "progress">)> | null;
+type Items<Item> = Iterable<Item | (LeasedEvent & Omit<LeaseOptions<Item>, "progress" | "steps"> & OwnSteps)> | null;
+/** A claimed event has its saved results in `steps`. Only a list in their place is sent. */
+type OwnSteps = { steps?: wire.ClaimedEvent["steps"] | wire.RenewItem["steps"] };
 interface Settlements {
   ack?: Items<wire.AckItem>;
   release?: Items<wire.ReleaseItem>;
@@ -252,7 +254,7 @@ export class Client {
   ): Promise<wire.ReleaseResponse>;
   /**
    * Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim.
-   * With `step`, save a step's result. The lease's end then changes only if you also pass `leaseSeconds`.
+   * With `step` or `steps`, save results. The lease's end then changes only if you also pass `leaseSeconds`.
    */
   renew(event: LeasedEvent, options?: RenewOptions): Promise<wire.RenewResponse>;
   renew(eventId: string, claimGeneration: number, options?: RenewOptions): Promise<wire.RenewResponse>;

@@ -856,6 +856,8 @@ export interface RenewItem {
    * failed attempts. An event can have 1,000 steps, and 8 MiB of results, questions and answers.
    */
   step?: FinishedStep | null;
+  /** Several steps in place of `step`. They are saved in order, or not at all. */
+  steps?: FinishedStep[] | null;
   /** The ID of the event whose lease to renew. */
   eventId: string;
 }

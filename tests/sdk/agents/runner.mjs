@@ -28,9 +28,9 @@ class World {
   getGraceSeconds = () => GRACE_SECONDS;
   async prepare() {}
 
-  async save(_delivery, { name, result }) {
+  async save(_delivery, { steps }) {
     await new Promise(setImmediate);
-    this.record("saved", name, result);
+    for (const { name, result } of steps) this.record("saved", name, result);
     return true;
   }
 

@@ -74,9 +74,9 @@ class World {
   getGraceSeconds = () => LEASE_SECONDS;
   async prepare() {}
 
-  async save(_delivery, { name, result }) {
+  async save(_delivery, { steps }) {
     await this.clock.sleep(SAVE_SECONDS);
-    this.record("saved", name, structuredClone(result));
+    for (const { name, result } of steps) this.record("saved", name, structuredClone(result));
     return true;
   }
 

@@ -78,3 +78,5 @@ new Agent(client, async (delivery) => {
 });
 makeDelivery(task, { steps: makeDelivery(task, { steps: { count: 1 } }).event.steps });
 await client.renew(claim[0], { step: { name: "count", result: null } });
+await client.renew(claim[0], { steps: [{ name: "count", result: null }] });
+await client.leases.settle({ renew: [...claim, { ...claim[0], steps: [{ name: "count", result: null }] }] });

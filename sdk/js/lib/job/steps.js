@@ -9,27 +9,30 @@ import { listCauses, rebuildError } from "./error_copies.js";
 import { isFailure, PREFIX } from "./failures.js";
 import { HeldResults } from "./held_results.js";
 import { operationOf, Reject } from "./outcomes.js";
+import { SaveQueue } from "./save_queue.js";
 import { describeInvalid, describeLimit, describeRefusal, MAX_STEPS } from "./step_results.js";
 
 /**
  * @import { Call } from "./calls.js"
  * @import { HandlerRun } from "./handler_run.js"
  * @import { Holder } from "./held_results.js"
+ * @import { FinishedStep, StepGroup } from "../types.js"
  */
 
 /** Runs, saves and replays the steps of one run. It gives each result to the run's StepStore. */
 export class Steps {
   /** Whether this run has saved a result or a row of failures. */
   hasSaved = false;
-  held = new HeldResults(({ name, result }) => {
-    this.#saving = this.#saving.then(() => this.#saveResult(name, result));
-    this.#saving.catch(() => {}); // The next step or the end of the run gets the error.
-  });
+  held = new HeldResults((step) => this.#require(this.#saveResult(step, true)));
+  #queue = new SaveQueue(
+    (group) => this.#store(group),
+    (step, error) => this.#reject(step.name, describeRefusal(step, error), error),
+  );
   #run;
   #delivery;
   /** The names of the saved and the unfinished steps, which count towards the limit. */
   #countedNames;
-  /** The rows of failures and the held results, which are saved in order. */
+  /** The saves of the rows of failures and of the held results, for which a new step waits. */
   #saving = Promise.resolve();
   #turns = [];
 
@@ -72,9 +75,9 @@ export class Steps {
       await this.#interrupting(call, async () => {
         result = this.#toResult(name, returned);
         this.held.end(call, false);
-        await this.saveFailures(); // The result may belong to their fallback.
-        if (isHeld) this.held.add(holder, { name, result });
-        else await this.#saveResult(name, result);
+        if (!isHeld) return this.#saveResult({ name, result }, false);
+        await this.saveFailures();
+        this.held.add(holder, { name, result });
       });
     }
     failures.keep(isHeld ? [] : [name, ...this.#listInnerSteps(call)]);
@@ -99,10 +102,8 @@ export class Steps {
 
   /** Save the next row of failures, if there is one. After an error, no further row is saved, so the log has no gap. */
   saveFailures(hasEnded = false) {
-    this.#saving = this.#saving.then(() => {
-      const row = this.#run.failures.takeRow(hasEnded);
-      return row ? this.#save(row.name, copyJson(row.result)) : undefined;
-    });
+    const row = this.#run.failures.takeRow(hasEnded);
+    if (row) this.#require(this.#queue.add(copyJson(row), true));
     return this.#saving;
   }
 
@@ -242,28 +243,39 @@ export class Steps {
     }
   }
 
-  async #saveResult(name, result) {
-    await this.#save(name, result);
+  /**
+   * Let new steps and the end of the run wait for a save, and get its error.
+   * @param {Promise<void>} save
+   */
+  #require(save) {
+    this.#saving = save; // If an earlier one fails, so does this one.
+    save.catch(() => {});
+  }
+
+  /**
+   * @param {FinishedStep} step
+   * @param {boolean} isRequired
+   */
+  async #saveResult(step, isRequired) {
+    this.saveFailures(); // The result may belong to their fallback.
+    await this.#queue.add(step, isRequired);
     this.#delivery.earlierReleases = 0;
     this.#run.questions.redriven = null;
   }
 
-  async #save(name, result) {
+  /** @param {StepGroup} group */
+  async #store(group) {
     const { store, isClosed } = this.#run;
-    let isStored;
-    try {
-      isStored = !isClosed && (await store.save(this.#delivery, { name, result }));
-    } catch (error) {
-      if (!(error instanceof errors.ApiError)) throw error;
-      throw this.#reject(name, describeRefusal({ name, result }, error), error);
-    }
+    const isStored = !isClosed && (await store.save(this.#delivery, group));
     if (!isStored) throw new errors.Stopped(this.#delivery.stopReason ?? "lease_lost");
     this.hasSaved = true;
-    if (this.isSaved(name)) return;
     const { event } = this.#delivery;
     event.steps ??= {};
-    // An assignment would not store the name __proto__.
-    Object.defineProperty(event.steps, name, { value: result, enumerable: true, writable: true, configurable: true });
+    for (const { name, result } of group.steps) {
+      if (this.isSaved(name)) continue;
+      // An assignment would not store the name __proto__.
+      Object.defineProperty(event.steps, name, { value: result, enumerable: true, writable: true, configurable: true });
+    }
   }
 
   /** Return a Reject. The sender can read its reason, so only the log has `cause`, which can name keys of the result. */

@@ -171,7 +171,9 @@ test("steps are saved despite a lost response, and leave the callback's lease as
   inbox.after = (_request, reply) => (row.event.steps && losses-- > 0 ? networkFailure() : reply);
   const { body } = await send(({ step }) => Promise.all([step("a", () => 1), step("b", () => 2)]));
   assert.deepEqual([body.result, row.event.steps], [[1, 2], { a: 1, b: 2 }]);
-  assert.ok(requestBodies(inbox, "renew").every((renewal) => renewal.step && !renewal.lease_seconds));
+  assert.ok(
+    requestBodies(inbox, "renew").every((renewal) => (renewal.step || renewal.steps) && !renewal.lease_seconds),
+  );
 });
 
 test("a step that could not be saved does not run, and is an outage", async () => {

@@ -14,8 +14,11 @@ async function createJobs() {
   const ids = [0, 1, 2, 3].map(() => inbox.publish());
   await client.claim();
   const batcher = new StepBatcher(client, clock);
-  const save = (job, { name = "step", result = job, claimGeneration = 1 } = {}) =>
-    batcher.send({ eventId: ids[job], claimGeneration, step: { name, result } });
+  const save = (job, { name = "step", result = job, claimGeneration = 1, isOver = () => false } = {}) => {
+    const steps = [{ name, result }];
+    const group = { steps, bytes: JSON.stringify(steps).length };
+    return batcher.send({ eventId: ids[job], claimGeneration, group }, isOver);
+  };
   const listSteps = () => ids.map((id) => inbox.row(id).event.steps);
   return { inbox, clock, ids, save, listSteps };
 }
@@ -55,11 +58,39 @@ test("each step of a batch gets its own response", async () => {
   assert.equal(inbox.count("/settle"), 1);
 });
 
-test("a large result and a second step of an event are sent alone", async () => {
-  const { inbox, save, listSteps } = await createJobs();
-  await Promise.all([save(0), save(1), save(1, { name: "b" }), save(2, { result: "x".repeat(100_000) }), save(3)]);
+test("a batch has neither a large result nor an event twice", async () => {
+  const { inbox, ids, save, listSteps } = await createJobs();
+  await Promise.all([save(0), save(1), save(1, { name: "b" }), save(3), save(2, { result: "x".repeat(100_000) })]);
   assert.deepEqual(listSteps()[1], { step: 1, b: 1 });
-  assert.equal(requestBodies(inbox, "settle")[0].renew.length, 2);
+  const batches = requestBodies(inbox, "settle").map(({ renew }) => renew.map(({ event_id }) => event_id));
+  assert.deepEqual(batches, [[ids[1], ids[3]]]);
+});
+
+test("the steps of a job that ends before their turn are not sent", async () => {
+  const { save, listSteps } = await createJobs();
+  let isOver = false;
+  save(0, { name: "slow" });
+  const saving = save(1, { isOver: () => isOver });
+  isOver = true;
+  assert.deepEqual([await saving, listSteps()[1]], [null, undefined]);
+});
+
+test("a worker has at most six saves in flight, and renews its leases meanwhile", async () => {
+  let [inFlight, most] = [0, 0];
+  async function fetch(url, options) {
+    if (options.body?.includes('"slow"')) {
+      most = Math.max(most, ++inFlight);
+      await fixture.clock.sleep(20);
+      inFlight -= 1;
+    }
+    return fixture.inbox.fetch(url, options);
+  }
+  const fixture = createFixture({ fetch });
+  const rows = Array.from({ length: 20 }, () => fixture.inbox.row(fixture.inbox.publish()));
+  const handle = ({ step }) => step("slow", () => "x".repeat(60_000)).then(() => "done");
+  await runUntilEmpty(fixture, handle, { concurrency: 20, leaseSeconds: 15 });
+  assert.equal(most, 6);
+  for (const { result, generation } of rows) assert.deepEqual([result, generation], ["done", 1]);
 });
 
 test("the steps of a failed batch are sent alone only if one of them may be the cause", async () => {

@@ -168,6 +168,16 @@ test("a batch of renewals accepts a step on a claimed event", async () => {
   assert.deepEqual(row.event.steps, { myStep: null });
 });
 
+test("a batch of renewals sends a list of steps, but not the steps that an event already has", async () => {
+  const { client, inbox, row } = createJob();
+  row.event.steps = { saved: 1 };
+  const [event] = await client.claim({ leaseSeconds: 60 });
+  await client.leases.settle({ renew: [event] });
+  assert.equal(requestBodies(inbox, "settle")[0].renew[0].steps, undefined);
+  await client.leases.settle({ renew: [{ ...event, steps: [{ name: "myStep", result: { myKey: 2 } }] }] });
+  assert.deepEqual(row.event.steps, { saved: 1, myStep: { myKey: 2 } });
+});
+
 test("a handler that waits for its save goes on after an outage that outlasts the lease", async () => {
   const job = createJob();
   await runOnce(job, async (delivery) => {

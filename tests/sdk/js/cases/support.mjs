@@ -264,8 +264,9 @@ export class FakeInbox {
       row.deadline = this.clock.now() + seconds;
       row.progress = body.progress ?? row.progress;
       const renewed = { lease_remaining_ms: seconds * 1000, cancel_requested: Boolean(row.cancel) };
-      if (!body.step) return ok(renewed);
-      row.event.steps = { [body.step.name]: body.step.result, ...row.event.steps };
+      const steps = body.step ? [body.step] : body.steps;
+      if (!steps) return ok(renewed);
+      for (const { name, result } of steps) row.event.steps = { [name]: result, ...row.event.steps };
       Object.assign(row.event, { attempts: 1, saved_generation: row.generation });
       return ok({ ...renewed, attempts: 1, max_attempts: row.event.max_attempts });
     }
