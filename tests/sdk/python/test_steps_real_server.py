@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -17,7 +19,7 @@ import httpx2
 import psutil
 import pytest
 
-from restante_agent import Agent, Client, Delivery, Reject
+from restante_agent import Agent, AsyncAgent, Client, Delivery, Reject
 from tests.sdk.python.agents import running
 from tests.sdk.python.callbacks.requests import deliver
 from tests.sdk.python.real_server import Account, SdkServer
@@ -253,6 +255,29 @@ def test_result_that_cannot_be_saved_rejects_the_event(
     assert (function.call_count, "private" in error) == (1, False)
     assert f"{code}: The result of the step" in error
     assert "draft" in error
+
+
+def test_refused_result_does_not_keep_its_siblings_from_being_saved(
+    real_server: SdkServer, tmp_path: Path
+) -> None:
+    results, runs = {"a": "x", "large": "x" * 400_000, "b": "x"}, []
+
+    async def handle(delivery: Any) -> None:
+        runs.append(delivery.job.state.new_results)
+        await delivery.step("earlier", lambda: "x" * 8_000_000)
+        await asyncio.gather(*(delivery.step(name, partial(results.get, name)) for name in results))
+
+    async def work(account: Account) -> None:
+        async with account.async_client() as client:
+            await AsyncAgent(client, handle, state_dir=tmp_path).run(until_empty=True)
+
+    with (account := real_server.agent()).client() as client:
+        event_id = publish(client)
+        asyncio.run(work(account))
+        error = str(client.receipts.get(event_id).raw["last_error"])
+    assert [list(saved) for saved in runs] == [["earlier", "a", "b"]]
+    assert "step_too_large" in error
+    assert "large'" in error
 
 
 @pytest.mark.parametrize("credentials", ["own", "another agent's", "wrong"])

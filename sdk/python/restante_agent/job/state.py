@@ -168,7 +168,11 @@ class RunState:
             return is_saving or self.failures.is_unsaved(before)
 
     def prepare(self) -> Future[None]:
-        """Let the store get ready for a step, in the background."""
+        """Let the store get ready for a step, in the background. Parallel steps share that work."""
+        with self.calls.lock:
+            if self.preparing is not None and not self.preparing.done():
+                return self.preparing
+            done = self.preparing = Future[None]()
 
         async def prepare() -> None:
             failure: BaseException | None = errors.Stopped(StopReason.SHUTDOWN)  # if cancelled
@@ -180,13 +184,10 @@ class RunState:
             finally:
                 done.set_result(None) if failure is None else done.set_exception(failure)
 
-        with self.calls.lock:  # Parallel steps share one request.
-            done, is_new = self.preparing, False
-            if done is None or done.done():
-                done = self.preparing = Future()
-                is_new = True
-        if is_new:
+        try:
             self.store.start(prepare)
+        except RuntimeError as error:  # For example, the process has too many threads.
+            done.set_exception(error)
         return done
 
     async def wait_for(self, work: Future[None] | None, *, is_async: bool) -> None:

@@ -107,7 +107,11 @@ class StepBatcher:
         ended, is_async = self._ended, is_in_task()
         if self._in_flight:
             await wait_until_done(ended, is_async=is_async, timeout_seconds=MAX_WAIT_SECONDS)
-        while (ended := self._ended) and self._in_flight >= MAX_REQUESTS:
+        while True:
+            with self._lock:
+                if self._in_flight < MAX_REQUESTS:
+                    return
+                ended = self._ended
             await wait_until_done(ended, is_async=is_async)
 
     def _take(self) -> list[Save]:
