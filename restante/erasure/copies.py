@@ -16,7 +16,7 @@ from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import lookup, timeline
-from restante.inbox.events.batch_size import PAYLOAD_TABLES, measure_events
+from restante.inbox.events.batch_size import measure_events
 from restante.inbox.events.lookup import LocatedEvent, RowWithPayload, StoredRow
 from restante.inbox.events.publication import hash_key
 from restante.inbox.state import ordering
@@ -27,6 +27,7 @@ from restante.models.callbacks import CallbackResponse
 from restante.models.coordination import Assignment, AssignmentEvent
 from restante.models.inbox import (
     ArchivedEvent,
+    EventContent,
     EventCopy,
     EventCorrelation,
     EventFailure,
@@ -100,15 +101,16 @@ def measure_copies(
 
 
 _ERASED_TABLES = (
-    *PAYLOAD_TABLES,
     Answer.__table__,
     ArchivedEvent.__table__,
     CallbackResponse.__table__,
+    EventContent.__table__,
     EventFailure.__table__,
     EventHistory.__table__,
     EventRun.__table__,
     EventStep.__table__,
     KeptPayload.__table__,
+    ScheduledEvent.__table__,
 )
 
 

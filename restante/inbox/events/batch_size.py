@@ -14,8 +14,8 @@ from restante.models.inbox import EventContent, EventStep, InboxEvent, Scheduled
 from restante.models.types import AnySelect
 from restante.storage.batches import add_sums, fit_batch, row_bytes, select_bytes
 
-PAYLOAD_TABLES = (EventContent.__table__, ScheduledEvent.__table__)
-"""The tables that hold the payloads of unfinished events."""
+PAYLOAD_TABLES = (InboxEvent.__table__, ScheduledEvent.__table__)
+"""The tables that measure the payloads of unfinished events."""
 
 
 def fit_events(session: Session, event_ids: Sequence[bytes], *tables: Table) -> Sequence[bytes]:
@@ -29,10 +29,17 @@ def measure_events(session: Session, event_ids: Sequence[bytes], tables: Sequenc
 
 
 def _select_bytes(table: Table, event_ids: Sequence[bytes]) -> AnySelect:
+    """Use the stored sizes where they exist, because that saves reading rows and large values.
+
+    `agent_inbox` stands for the payloads of its events, and `event_content` includes their steps.
+    """
+    is_listed = InboxEvent.event_id.in_(event_ids)
+    if table is InboxEvent.__table__:
+        return select_by_event_id(func.sum(InboxEvent.payload_bytes)).where(is_listed)
     if table is EventContent.__table__:
-        content = join_content(select_by_event_id(func.sum(row_bytes(table))))
-        return content.where(InboxEvent.event_id.in_(event_ids))
-    if table is EventStep.__table__:  # The stored size saves reading the results.
+        total = func.sum(row_bytes(table) + InboxEvent.step_bytes)
+        return join_content(select_by_event_id(total)).where(is_listed)
+    if table is EventStep.__table__:
         sizes = select(func.sum(EventStep.size + steps.ROW_BYTES))
         return sizes.where(EventStep.event_id.in_(event_ids))
     return select_bytes(table.c.event_id, event_ids)

@@ -22,7 +22,6 @@ from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.events import indexes, lapses, lookup
-from restante.inbox.events.batch_size import PAYLOAD_TABLES, fit_events
 from restante.inbox.events.lookup import LocatedEvent, StoredRow
 from restante.inbox.state import locks, transitions
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
@@ -31,6 +30,7 @@ from restante.models.types import AnySelect
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.batches import fit_rows
 from restante.storage.clock import database_now
 
 
@@ -122,12 +122,16 @@ def cancel_for_removal(
     """
     # A single statement does not miss an event that moves between the three tables.
     queries = select_unsettled(recipient_id, database_now(session))
-    found = union_all(*(query.limit(limit).subquery().select() for query in queries))
-    if not (event_ids := session.scalars(found.limit(limit)).all()):
+    sized = (
+        query.add_columns(query.selected_columns.event_id.table.c.payload_bytes.label("row_bytes"))
+        for query in queries
+    )
+    found = union_all(*(query.limit(limit).subquery().select() for query in sized))
+    rows = fit_rows(session, session.execute(found.limit(limit)).all())
+    if not (event_ids := [row.event_id for row in rows]):
         unreported = lapses.list_unreported(session, recipient_id)[:limit]
         transitions.report_quarantines(session, unreported)
         return 0 if unreported else None
-    event_ids = fit_events(session, event_ids, *PAYLOAD_TABLES)
     locked, note = locks.lock_by_id(session, event_ids), lifecycle.RECIPIENT_REMOVED
     return len(transitions.apply_trigger(session, locked, Trigger.REMOVE, note=note, actor=actor))
 

@@ -32,7 +32,6 @@ from restante.models.accounts import Tenant
 from restante.models.inbox import (
     ArchivedEvent,
     EventContent,
-    EventStep,
     Inbox,
     InboxEvent,
     ScheduledEvent,
@@ -151,7 +150,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     if not candidates:
         return 0
     event_ids = [row.event_id for row in candidates]
-    fitting = fit_events(session, event_ids, EventContent.__table__, EventStep.__table__)
+    fitting = fit_events(session, event_ids, EventContent.__table__)
     candidates = candidates[: len(fitting)]
     keys = ordering.lock_keys(session, ordering.key_ids(candidates))
     free = locks.lock_without_waiting(session, candidates)

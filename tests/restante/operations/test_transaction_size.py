@@ -179,7 +179,7 @@ def test_database_is_copied(database: TestDatabase, tmp_path: Path) -> None:
     copy_sqlite_template(url)
     succeed(url, "tenant create acme")
     source = TestDatabase("sqlite", url, make_engine(url))
-    save_large_steps(make_tenant(source).agent())
+    save_large_steps(start_full_tenant(source, "owner").inbox.tenant.agent())
     source.engine.dispose()
 
     succeed(url, f"db copy --to {database.url}")

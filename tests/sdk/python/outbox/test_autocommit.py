@@ -8,6 +8,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -238,7 +239,12 @@ def test_async_psycopg_is_refused_outside_a_transaction_block(
 
 @pytest.mark.servers_only
 @pytest.mark.parametrize(
-    ("connect", "option"), [(aiomysql.connect, "db"), (mysql.connector.aio.connect, "database")]
+    ("connect", "option"),
+    [
+        (aiomysql.connect, "db"),
+        (partial(mysql.connector.aio.connect, ssl_disabled=True), "database"),
+    ],
+    ids=["aiomysql", "mysql-connector"],
 )
 def test_async_mysql_is_refused_only_without_a_transaction(
     mysql_outbox: Outbox, connect: Any, option: str
