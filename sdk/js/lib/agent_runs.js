@@ -220,14 +220,13 @@ export class AgentRun {
     let fields = typeof approvals === "string" ? { to: approvals } : null;
     if ((await this.isSaved(ownPlace)) || !(fields || asked)) {
       const describe = /** @type {Function} */ (approvals);
-      try {
-        fields = await this.call(ownPlace, async () =>
-          checkFields(await describe(toolName, toPlainJson(proposal), context)),
-        );
-      } catch (error) {
-        this.#outcome ??= { error };
-        throw error;
-      }
+      fields = await this.call(ownPlace, async () => {
+        try {
+          return checkFields(await describe(toolName, toPlainJson(proposal), context));
+        } catch (error) {
+          throw Object.assign(Object(error), { endsRun: true }); // It also ends a run whose tool has started this one.
+        }
+      });
     }
     return ask(this.delivery, { name, toolName, proposal, holder: this.holder }, { ...fields, ...asked });
   }

@@ -303,6 +303,16 @@ test("an error of the approvals function fails the attempt, and the tool does no
   }
 });
 
+test("an error of the approvals function does not reach the model of an outer agent", async () => {
+  const functions = [() => Promise.reject(new RangeError("No customer.")), () => ({})];
+  const inner = build([[SEND]], { send: MARKED, approvals: () => functions.shift()() });
+  const { run, prompts } = build([[["delegate", {}]]], { tools: { delegate: makeTool(inner.run) } });
+  const job = startJob(run);
+  await assert.rejects(job.run(), RangeError);
+  await job.run();
+  assert.deepEqual([prompts.length, Object.keys(getQuestions(job.delivery)).length], [1, 1]);
+});
+
 test("a rule that decides otherwise in a replay changes no call that the model has seen", async () => {
   for (const [first, later] of [
     [undefined, "user-approval"],
