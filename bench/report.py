@@ -77,6 +77,7 @@ def build_files(results: Results) -> dict[Path, str]:
         "month": format_block(format_month, "month"),
         "conditions": _join_blocks(*map(format_conditions, _group_by_machine(results))),
         "jobs": format_block(format_jobs, "jobs"),
+        "parallel_job": format_block(format_parallel_job, "jobs"),
     }
 
     def fill(match: re.Match[str]) -> str:
@@ -185,6 +186,13 @@ def format_jobs(results: Result) -> str:
         for row in results["rows"]
     ]
     return _join_blocks(_format_table(header, rows), _format_notes(results["notes"]))
+
+
+def format_parallel_job(jobs: Result) -> str:
+    """Format the rate of steps in one job that starts them all at once."""
+    rows = [[row["system"], _format_rate(row)] for row in jobs.get("parallel_rows", ())]
+    table = _format_table(["System", "Parallel steps per second"], rows)
+    return _join_blocks(table, _format_notes(jobs["notes"]))
 
 
 def format_steps(results: Sequence[Result]) -> str:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from bench.harness.clients import Publisher, generate_batches
+from bench.harness.jobs import JobShape
 from bench.harness.load import run_in_process
 from bench.harness.workload import Workload
 from tests.support.processes import Process
@@ -97,8 +98,8 @@ class Peer:
         """Create an empty queue whose worker starts within the given number of seconds."""
         return self.prepare_worker()
 
-    def prepare_job_worker(self, _seconds: float) -> WorkerQueue:
-        """Create a queue like `prepare_late_worker`, whose worker runs the job of `harness.jobs`."""
+    def prepare_job_worker(self, shape: JobShape, _seconds: float) -> WorkerQueue:
+        """Create a queue like `prepare_late_worker`, whose worker runs jobs of the given shape."""
         raise NotImplementedError
 
     def prepare_remote_worker(

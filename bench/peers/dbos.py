@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 from collections.abc import Sequence
 from functools import partial
@@ -11,7 +12,7 @@ import orjson
 from dbos import DBOS, DBOSClient
 
 from bench.harness.clients import new_key
-from bench.harness.jobs import JOBS_AT_ONCE, STEPS, finish_job, run_step
+from bench.harness.jobs import JOBS_AT_ONCE, JobShape
 from bench.harness.load import run_in_process
 from bench.peers.base import Handler, WorkerQueue, Workspace, new_queue_name
 from bench.peers.postgres import PostgresPeer
@@ -32,12 +33,12 @@ class DBOSPeer(PostgresPeer):
         self.settings = f"a library on {self.settings}"
         run_in_process(self._launch)  # Creates the tables.
 
-    def prepare_job_worker(self, _seconds: float) -> WorkerQueue:
+    def prepare_job_worker(self, shape: JobShape, _seconds: float) -> WorkerQueue:
         name = new_queue_name()
         unfinished = "SELECT count(*) FROM dbos.workflow_status WHERE status <> 'SUCCESS'"
         return WorkerQueue(
             partial(DBOSPublisher, self.url, name),
-            partial(self._run_worker, name),
+            partial(self._run_worker, name, shape),
             partial(self._query, unfinished),
         )
 
@@ -54,15 +55,9 @@ class DBOSPeer(PostgresPeer):
                 name, worker_concurrency=JOBS_AT_ONCE, polling_interval_sec=POLL_SECONDS
             )
 
-    def _run_worker(self, name: str, handle: Handler) -> None:
-        step = DBOS.step()(run_step)
-
-        @DBOS.workflow(name="run_job")
-        def run_job(job: dict[str, Any]) -> dict[str, Any]:
-            for number in range(STEPS):
-                step(handle, job, number)
-            return finish_job(handle, job)
-
+    def _run_worker(self, name: str, shape: JobShape, handle: Handler) -> None:
+        register = _register_parallel_job if shape.parallel else _register_sequential_job
+        register(shape, handle)
         self._launch(name)
         signal.pause()
 
@@ -80,3 +75,26 @@ class DBOSPublisher:
 
     def close(self) -> None:
         self._client.destroy()
+
+
+def _register_sequential_job(shape: JobShape, handle: Handler) -> None:
+    @DBOS.step()
+    def step(job: dict[str, Any], number: int) -> dict[str, Any]:
+        return shape.run_step(handle, job, number)
+
+    @DBOS.workflow(name="run_job")
+    def run_job(job: dict[str, Any]) -> dict[str, Any]:
+        for number in range(shape.steps):
+            step(job, number)
+        return shape.finish_job(handle, job)
+
+
+def _register_parallel_job(shape: JobShape, handle: Handler) -> None:
+    @DBOS.step()
+    async def step(job: dict[str, Any], number: int) -> dict[str, Any]:
+        return shape.run_step(handle, job, number)
+
+    @DBOS.workflow(name="run_job")
+    async def run_job(job: dict[str, Any]) -> dict[str, Any]:
+        await asyncio.gather(*(step(job, number) for number in range(shape.steps)))
+        return shape.finish_job(handle, job)

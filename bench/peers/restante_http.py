@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -23,7 +24,7 @@ from bench.harness.clients import (
     new_key,
 )
 from bench.harness.databases import NAMES, read_settings
-from bench.harness.jobs import JOBS_AT_ONCE, STEPS, finish_job, run_step
+from bench.harness.jobs import JOBS_AT_ONCE, JobShape
 from bench.harness.network import start_proxy
 from bench.harness.servers import RestanteServer
 from bench.harness.workload import Workload
@@ -55,9 +56,9 @@ class RestantePeer(Peer):
     def prepare_worker(self) -> WorkerQueue:
         return self._build_queue(*self.app.create_agents(1))
 
-    def prepare_job_worker(self, _seconds: float) -> WorkerQueue:
+    def prepare_job_worker(self, shape: JobShape, _seconds: float) -> WorkerQueue:
         (agent,) = self.app.create_agents(1)
-        return self._build_queue(agent)._replace(run_worker=partial(self._run_jobs, agent))
+        return self._build_queue(agent)._replace(run_worker=partial(self._run_jobs, agent, shape))
 
     @contextmanager
     def prepare_remote_worker(self, workload: Workload, folder: Path) -> Iterator[WorkerQueue]:
@@ -110,14 +111,39 @@ class RestantePeer(Peer):
     def _run_worker(self, agent: Agent, handle: Handler) -> None:
         self._run_agent(agent, self.app.served.url, partial(handle_with_result, handle))
 
-    def _run_jobs(self, agent: Agent, handle: Handler) -> None:
+    def _run_jobs(self, agent: Agent, shape: JobShape, handle: Handler) -> None:
+        if shape.parallel:
+            asyncio.run(self._run_parallel_jobs(agent, shape, handle))
+        else:
+            self._run_sequential_jobs(agent, shape, handle)
+
+    def _run_sequential_jobs(self, agent: Agent, shape: JobShape, handle: Handler) -> None:
         def run_job(delivery: restante_agent.Delivery) -> object:
             job = delivery.event.payload
-            for number in range(STEPS):
-                delivery.step(f"step-{number}", partial(run_step, handle, job, number))
-            return finish_job(handle, job)
+            for number in range(shape.steps):
+                delivery.step(f"step-{number}", partial(shape.run_step, handle, job, number))
+            return shape.finish_job(handle, job)
 
         self._run_agent(agent, self.app.served.url, run_job, concurrency=JOBS_AT_ONCE)
+
+    async def _run_parallel_jobs(self, agent: Agent, shape: JobShape, handle: Handler) -> None:
+        async def step(job: dict[str, Any], number: int) -> dict[str, Any]:
+            return shape.run_step(handle, job, number)
+
+        async def run_job(delivery: restante_agent.Delivery) -> object:
+            job = delivery.event.payload
+            steps = [
+                delivery.step(f"step-{number}", partial(step, job, number))
+                for number in range(shape.steps)
+            ]
+            await asyncio.gather(*steps)
+            return shape.finish_job(handle, job)
+
+        url, state_dir = self.app.served.url, self.app.folder / agent.id
+        client = restante_agent.AsyncClient(url, agent.id, agent.client_secret, state_dir=state_dir)
+        await restante_agent.AsyncAgent(
+            client, run_job, state_dir=state_dir, concurrency=JOBS_AT_ONCE
+        ).run()
 
     def run_workload(self, agent: Agent, url: str, workload: Workload, handle: Handler) -> None:
         handler = partial(handle_with_result, partial(workload.run_handler, handle))

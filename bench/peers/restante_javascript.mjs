@@ -3,7 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { Agent, Client } from "../../sdk/js/node.js";
 
-const { slots, durations, steps, text, stateDir } = JSON.parse(process.argv[2]);
+const { slots, durations, steps, text, parallel, stateDir } = JSON.parse(process.argv[2]);
 
 function record(id) {
   process.stdout.write(`${id}\n`);
@@ -15,14 +15,20 @@ async function handle({ event: { payload } }) {
   return { handled: payload.id };
 }
 
-/** Run the job of `bench/harness/jobs.py`. */
+/** Run a job of `bench/harness/jobs.py`. */
 async function runJob({ event: { payload }, step }) {
   const first = payload.id * (steps + 1);
-  for (let number = 0; number < steps; number++) {
-    await step(`step-${number}`, () => {
+  const runStep = (number) =>
+    step(`step-${number}`, () => {
       record(first + number);
       return { id: first + number, text };
     });
+  if (parallel) {
+    await Promise.all(Array.from({ length: steps }, (_, number) => runStep(number)));
+  } else {
+    for (let number = 0; number < steps; number++) {
+      await runStep(number);
+    }
   }
   record(first + steps);
   return { handled: payload.id };

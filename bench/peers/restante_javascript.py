@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from bench.harness.clients import Agent
-from bench.harness.jobs import JOBS_AT_ONCE, STEP_TEXT, STEPS
+from bench.harness.jobs import JOBS_AT_ONCE, JobShape
 from bench.harness.workload import Workload
 from bench.peers.base import Handler
 from bench.peers.restante_http import RestantePeer
@@ -24,9 +24,9 @@ class JavaScriptPeer(RestantePeer):
     def run_workload(self, agent: Agent, url: str, workload: Workload, handle: Handler) -> None:
         self._run_script(agent, url, handle, **workload._asdict())
 
-    def _run_jobs(self, agent: Agent, handle: Handler) -> None:
+    def _run_jobs(self, agent: Agent, shape: JobShape, handle: Handler) -> None:
         url = self.app.served.url
-        self._run_script(agent, url, handle, slots=JOBS_AT_ONCE, steps=STEPS, text=STEP_TEXT)
+        self._run_script(agent, url, handle, slots=JOBS_AT_ONCE, **shape._asdict())
 
     def _run_script(self, agent: Agent, url: str, handle: Handler, **options: object) -> None:
         options["stateDir"] = str(self.app.folder / agent.id)

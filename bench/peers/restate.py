@@ -16,7 +16,7 @@ import restate
 import uvloop
 
 from bench.harness.clients import HTTPConnection, build_result, new_key
-from bench.harness.jobs import JOBS_AT_ONCE, STEPS, finish_job, run_step
+from bench.harness.jobs import JOBS_AT_ONCE, JobShape
 from bench.harness.workers import start_process, wait_until
 from bench.peers.base import Handler, Peer, WorkerQueue, Workspace, new_queue_name
 from tests.support.ports import free_port, is_listening
@@ -60,8 +60,8 @@ class Restate(Peer):
     def prepare_late_worker(self, seconds: float) -> WorkerQueue:
         return self._prepare_service(_add_empty_handler, seconds)
 
-    def prepare_job_worker(self, seconds: float) -> WorkerQueue:
-        return self._prepare_service(_add_job_handler, seconds)
+    def prepare_job_worker(self, shape: JobShape, seconds: float) -> WorkerQueue:
+        return self._prepare_service(partial(_add_job_handler, shape), seconds)
 
     def _prepare_service(self, add_handler: AddHandler, seconds: float) -> WorkerQueue:
         """Delay all events until one moment. Calls to an absent service would fail and back off."""
@@ -130,16 +130,25 @@ def _add_empty_handler(service: restate.Service, handle: Handler) -> None:
         return build_result(payload)
 
 
-def _add_job_handler(service: restate.Service, handle: Handler) -> None:
+def _add_job_handler(shape: JobShape, service: restate.Service, handle: Handler) -> None:
     slots = asyncio.Semaphore(JOBS_AT_ONCE)
     options = restate.RunOptions(type_hint=dict)  # Otherwise the SDK inspects `step` on each call.
 
     async def step(job: dict, number: int) -> dict:  # The SDK runs a plain function in a thread.
-        return run_step(handle, job, number)
+        return shape.run_step(handle, job, number)
 
     @service.handler()
     async def run_job(context: restate.Context, job: dict) -> dict:
+        def start_step(number: int) -> restate.RestateDurableFuture[dict]:
+            return context.run_typed(f"step-{number}", step, options, job, number)
+
         async with slots:
-            for number in range(STEPS):
-                await context.run_typed(f"step-{number}", step, options, job, number)
-            return finish_job(handle, job)
+            if shape.parallel:
+                futures = [start_step(number) for number in range(shape.steps)]
+                # Without `gather`, awaiting the futures in turn is several times slower.
+                for future in await restate.gather(*futures):
+                    await future
+            else:
+                for number in range(shape.steps):
+                    await start_step(number)
+            return shape.finish_job(handle, job)
