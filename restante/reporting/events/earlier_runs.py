@@ -21,7 +21,7 @@ def list_earlier_runs(session: Session, event_id: bytes) -> list[bytes]:
     The list is empty if the event is not a copy. It can have events that were pruned.
     """
     original_id = session.scalar(select(EventCopy.original_id).filter_by(event_id=event_id))
-    if original_id is None or _find_reports(session, [event_id]):
+    if original_id is None or _keep_reports(session, [event_id]):
         return []
     runs, added = [original_id], [original_id]
     while added and len(runs) < _MAX_RUNS:
@@ -29,12 +29,12 @@ def list_earlier_runs(session: Session, event_id: bytes) -> list[bytes]:
         copies = select(EventCopy.event_id).where(EventCopy.original_id.in_(added))
         latest = copies.order_by(EventCopy.event_id.desc()).limit(2 * _MAX_RUNS)
         linked = {*session.scalars(originals), *session.scalars(latest)} - {event_id, *runs}
-        added = sorted(linked - _find_reports(session, linked), reverse=True)
+        added = sorted(linked - _keep_reports(session, linked), reverse=True)
         runs += added
     return runs[:_MAX_RUNS]
 
 
-def _find_reports(session: Session, ids: Collection[bytes]) -> set[bytes]:
+def _keep_reports(session: Session, ids: Collection[bytes]) -> set[bytes]:
     """Return the delivery reports, which are linked like copies but are another agent's work."""
     return {
         row.event_id

@@ -243,7 +243,8 @@ export class AgentRun {
     const callFunction = async () => {
       // A renamed agent would repeat what it has done.
       const approvals = this.#hasResult ? [] : unread.listUnsaved().filter((question) => APPROVAL.test(question));
-      await unread.wait(calls.listEnclosing()[0], approvals, `start the agent run ${quote(this.#prefix)}`);
+      const action = `start the agent run ${quote(this.#prefix)}, whose agent may have been renamed,`;
+      await unread.wait(calls.listEnclosing()[0], approvals, action);
       return work();
     };
     if (steps.isSaved(name) && event.answers?.[name]) unread.markRead([name]); // Its rule may no longer ask for approval.

@@ -88,7 +88,8 @@ export function describeChanges(fields, tools, step) {
     `The run's context has changed in ${names.join(", ")}, while these tools ran: ` +
     `${tools.slice(0, MAX_LISTED).join(", ")}. A replay skips a saved tool, and would lose that change. Return the ` +
     "value from the tool, or keep it in your database. Start the name of a cache or a counter with an underscore. " +
-    `Then send the event again from the step ${quote(step)}.`
+    "A redrive goes on once the context no longer has such a field. Otherwise, send the event again from the step " +
+    `${quote(step)}, which runs that tool a second time.`
   );
 }
 

@@ -202,5 +202,5 @@ const refuse = (question, action) =>
       `${quote(question)}, which may forbid that. If its code has changed, restore the code that reaches this question ` +
       "first, and redrive the event. Otherwise, it has thrown the error of a step that failed before the question, makes " +
       "a choice outside a step, or reaches its questions in an order that depends on timing. Amend and redrive starts " +
-      "the job afresh.",
+      "the job afresh, and so repeats its steps.",
   );

@@ -88,7 +88,8 @@ def describe_changes(fields: Sequence[str], tools: Sequence[str], step: str) -> 
         f"The run's context has changed in {names}, while these tools ran:"
         f" {', '.join(tools[:_MAX_LISTED])}. A replay skips a saved tool, and would lose that change."
         " Return the value from the tool, or keep it in your database. Start the name of a cache or"
-        f" a counter with an underscore. Then send the event again from the step {step!r}."
+        " a counter with an underscore. A redrive goes on once the context no longer has such a field."
+        f" Otherwise, send the event again from the step {step!r}, which runs that tool a second time."
     )
 
 

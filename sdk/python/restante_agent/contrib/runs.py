@@ -256,7 +256,7 @@ class AgentRun:
         async def call() -> Any:
             if not self._finished:  # A renamed agent would repeat what it has done.
                 approvals = list(filter(_APPROVAL.search, job.state.unread.list_unsaved()))
-                action = f"start the agent run {self._prefix!r}"
+                action = f"start the agent run {self._prefix!r}, whose agent may have been renamed,"
                 await job.state.unread.wait(approvals, action, is_async=True)
             return await function()
 

@@ -167,7 +167,7 @@ class UnreadAnswers:
             " that reaches this question first, and redrive the event. Otherwise, it has raised the"
             " error of a step that failed before the question, makes a choice outside a step, or"
             " reaches its questions in an order that depends on timing. Amend and redrive starts the"
-            " job afresh."
+            " job afresh, and so repeats its steps."
         )
 
 

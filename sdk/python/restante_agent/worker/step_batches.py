@@ -77,7 +77,7 @@ class StepBatcher:
         self._ended: Future[None] = Future()  # It is replaced at the end of each request.
 
     def add(self, save: Save, start: Callable[[Work], None] | None = None) -> None:
-        """Send a save soon. If that needs a new request, `start` can replace the batcher's own."""
+        """Send a save soon. If that needs a new request, `start` can replace the usual way to start it."""
         with self._lock:
             self._waiting.append(save)
             had_sender, self._has_sender = self._has_sender, True
