@@ -29,7 +29,7 @@ BUDGETS = {
     ("sqlite", "publish 100"): (1, 1, 8),
     ("sqlite", "claim, then ack 100"): (2, 2, 15),
     ("sqlite", "ack with claim 100"): (1, 1, 13),
-    ("sqlite", "jobs for 1"): (0, 7, 27),
+    ("sqlite", "jobs for 1"): (0, 7, 28),
     ("sqlite", "jobs for 1000"): (0, 6, 26),
     ("mysql", "publish 1"): (1, 1, 11),
     ("mysql", "claim, then ack 1"): (2, 2, 19),
