@@ -12,7 +12,6 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -30,9 +29,8 @@ from restante.inbox.publishing.members import prepare_as_member
 from restante.inbox.publishing.provenance import is_server_type
 from restante.inbox.publishing.publish import write_batches
 from restante.inbox.state import ordering, saved_questions, transitions
-from restante.inbox.state.append import lock_inboxes
+from restante.inbox.state.append import link_copy, lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, State, Status
-from restante.models.inbox import EventCopy
 from restante.permissions.roles import Permission
 from restante.quarantine import amend, redrive
 from restante.reporting.events.event_detail import EventDetail, load_payload
@@ -112,7 +110,7 @@ def resend(
         event.ordering_sequence = _discard(session, admin, original, event, batch.now)
     # Like a redrive, a replacement needs no room. The inbox may be full of events that wait for it.
     write_batches(session, [batch], inboxes, checks_capacity=not is_replacement)
-    session.execute(insert(EventCopy).values(event_id=copy.event_id, original_id=original.event_id))
+    link_copy(session, copy.event_id, original.event_id)
     if kept.rows:
         if copy.sequence_number is None:  # It was scheduled behind a backlog of its ordering key.
             raise Overloaded

@@ -239,6 +239,11 @@ def _advance_heads(
     _ADVANCE.defer(session, [((id_,), (now, step)) for id_, step in steps.items() if step])
 
 
+def link_copy(session: Session, event_id: bytes, original_id: bytes) -> None:
+    """Note that a member has published an event as a copy, so that both are erased together."""
+    _INSERT_COPIES.defer(session, [(event_id, original_id)])
+
+
 _INSERT_ROWS = BulkInsert(InboxEvent, *_NewRow._fields)
 _INSERT_CONTENT = BulkInsert(
     EventContent, "recipient_id", "sequence_number", "envelope", "options", "payload"
