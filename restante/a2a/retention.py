@@ -8,9 +8,7 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
-from restante.storage.batches import (
-    fit_ids,
-)
+from restante.storage.batches import fit_ids
 from restante.storage.prune import retention_cutoff
 from restante.storage.tenant_status import not_suspended
 

@@ -49,12 +49,7 @@ from restante.models.outboxes import OutboxReport
 from restante.models.schedules import Schedule
 from restante.permissions.roles import Permission
 from restante.schedules.template import load_template
-from restante.storage.batches import (
-    fit_batch,
-    fit_ids,
-    fit_rows,
-    row_bytes,
-)
+from restante.storage.batches import fit_batch, fit_ids, fit_rows, row_bytes
 from restante.storage.loading import count_rows
 
 SCAN_SIZE = 500

@@ -38,9 +38,7 @@ from restante.models.inbox import (
     ScheduledEvent,
 )
 from restante.models.questions import Answer
-from restante.storage.batches import (
-    measure_ids,
-)
+from restante.storage.batches import measure_ids
 from restante.storage.transaction import RetryTransaction
 
 

@@ -13,17 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
-from sqlalchemy import (
-    RowMapping,
-    Table,
-    delete,
-    exists,
-    func,
-    insert,
-    literal,
-    select,
-    update,
-)
+from sqlalchemy import RowMapping, Table, delete, exists, func, insert, literal, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
@@ -35,9 +25,7 @@ from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.stats import Sample
 from restante.models.types import as_stored, without_conversion
 from restante.operations.epochs import COPYING, current
-from restante.storage.batches import (
-    iter_ranges,
-)
+from restante.storage.batches import iter_ranges
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {

@@ -57,10 +57,7 @@ from restante.models.coordination import AgentMemory, MemoryEntry, Room
 from restante.models.inbox import Inbox, InboxEvent, OrderingKey, ScheduledEvent
 from restante.models.members import MemberSession, OidcTransaction, SignInLink
 from restante.models.notifications import Node, Notification, OpenStream, SubscribeTicket
-from restante.storage.batches import (
-    change_in_batches,
-    iter_ranges,
-)
+from restante.storage.batches import change_in_batches, iter_ranges
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.numbering import SKIP_SIZE, Numbering, load_numbering
 from restante.storage.transaction import Database

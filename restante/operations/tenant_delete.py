@@ -27,10 +27,7 @@ from restante.models.audit import AuditChain, AuditEntry
 from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
 from restante.models.policies import POLICIES
 from restante.operations.tenant_rows import Link, list_paths, scan, walk
-from restante.storage.batches import (
-    row_bytes,
-    split_rows,
-)
+from restante.storage.batches import row_bytes, split_rows
 from restante.storage.loading import change_rows
 from restante.storage.statements import BulkDelete
 from restante.storage.transaction import MAX_ATTEMPTS, Database

@@ -29,9 +29,7 @@ from restante.models.stats import InboxHistory, Sample, TenantHistory
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
-from restante.storage.batches import (
-    run_batch,
-)
+from restante.storage.batches import run_batch
 from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION

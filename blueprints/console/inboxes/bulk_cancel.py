@@ -34,11 +34,7 @@ from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest
 from restante.bulk.waiting_events import select_waiting
 from restante.ids import Prefix, decode_id, parse_id
-from restante.inbox.reading.event_filter import (
-    CANCEL_FILTERS,
-    MAX_VALUE_LENGTH,
-    InvalidFilter,
-)
+from restante.inbox.reading.event_filter import CANCEL_FILTERS, MAX_VALUE_LENGTH, InvalidFilter
 from restante.models.bulk import BulkAction
 from restante.models.types import not_null
 from restante.permissions.roles import Permission

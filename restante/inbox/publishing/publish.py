@@ -21,11 +21,7 @@ from sqlalchemy.orm import Session
 from restante.errors import RestanteError
 from restante.inbox.events import failures
 from restante.inbox.events.failures import LOOP_REASON
-from restante.inbox.events.publication import (
-    Publication,
-    Published,
-    serialize_published,
-)
+from restante.inbox.events.publication import Publication, Published, serialize_published
 from restante.inbox.publishing import idempotency, prepare, supersede
 from restante.inbox.publishing.idempotency import KeyedResult, RequestKey, StoredResults
 from restante.inbox.publishing.recipients import (

@@ -21,24 +21,10 @@ from restante.inbox.events.batch_size import fit_events
 from restante.inbox.events.rows import select_by_pk
 from restante.inbox.state import locks, ordering, transitions
 from restante.inbox.state.append import lock_inboxes
-from restante.lifecycle import (
-    FINAL_STATES,
-    PENDING_STATES,
-    State,
-    Trigger,
-    effective_state,
-)
+from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
 from restante.models.accounts import Tenant
-from restante.models.inbox import (
-    ArchivedEvent,
-    EventContent,
-    Inbox,
-    InboxEvent,
-    ScheduledEvent,
-)
-from restante.storage.batches import (
-    fit_ids,
-)
+from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
+from restante.storage.batches import fit_ids
 from restante.storage.clock import database_now
 from restante.storage.loading import insert_many
 from restante.storage.prune import delete_rows, retention_cutoff

@@ -39,13 +39,7 @@ from restante.lifecycle import (
     effective_state,
 )
 from restante.models.accounts import Client, Project
-from restante.models.inbox import (
-    Inbox,
-    InboxEvent,
-    LeaseEntry,
-    QueueEntry,
-    ScheduledEvent,
-)
+from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.events.event_timing import EventTiming, load_timings

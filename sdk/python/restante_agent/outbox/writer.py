@@ -21,11 +21,7 @@ from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Prob
 from restante_agent.outbox.schema import OUTBOX
 from restante_agent.resources.publishing import fill_in_cause
 from restante_agent.types import Publication, PublishOptions
-from restante_agent.types.publishing import (
-    PublicationLike,
-    build_publication,
-    normalize_recipients,
-)
+from restante_agent.types.publishing import PublicationLike, build_publication, normalize_recipients
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
 _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"

@@ -5,9 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.console.support.browser import (
-    signed_in,
-)
+from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.administration import run_bulk_jobs
 from tests.blueprints.support.assignments import rejected_work
 from tests.blueprints.support.events import quarantine_events, settle_next
