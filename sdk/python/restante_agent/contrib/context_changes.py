@@ -7,18 +7,21 @@ from collections import deque
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from datetime import date, time, timedelta
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, lru_cache
 from heapq import heappop, heappush
 from itertools import islice
 from numbers import Number
 from pathlib import PurePath
 from types import NoneType, SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 MAX_VALUES = 10_000
 _MAX_LISTED = 10
 _SCALARS = (NoneType, str, bytes, Number, date, time, timedelta, Enum, PurePath, UUID)
+_COMMON_SCALARS = frozenset({NoneType, str, bool, int, float})
+"""Most values have one of these types. `isinstance` is slow, because `Number` is abstract."""
+_COLLECTIONS = (dict, list, tuple, deque, set, frozenset)
 
 Path = tuple[Hashable, ...]
 Values = dict[Path, object]
@@ -30,6 +33,15 @@ class _Container:
 
     length: int | None
     is_whole: bool = dataclasses.field(default=False, compare=False)
+
+
+class _Layout(NamedTuple):
+    """What all instances of a class have in common. Finding that costs more than reading one."""
+
+    is_record: bool
+    is_client: bool
+    slots: list[str]
+    cached_properties: list[str]
 
 
 def read_values(context: object) -> Values:
@@ -53,7 +65,11 @@ def read_values(context: object) -> Values:
         room = MAX_VALUES - len(values)
         container.is_whole = size <= room
         for key, item in list(islice(_pair_with_keys(items), room)):
-            if not (isinstance(key, str) and key.startswith("_")):
+            if isinstance(key, str) and key.startswith("_"):
+                continue
+            if type(item) in _COMMON_SCALARS:
+                values[*path, key] = item
+            else:
                 add((*path, key), item)
     return values
 
@@ -63,6 +79,8 @@ def find_changes(before: Values, after: Values) -> dict[str, str]:
 
     A replay does not have a new key, so it looks for that key's container.
     """
+    if list(before) == list(after) and all(map(_is_same, before.values(), after.values())):
+        return {}  # This is the usual case, and it needs no lookup of a path.
 
     def is_changed(path: Path) -> bool:
         if path in before and path in after:
@@ -106,22 +124,31 @@ def _get_items(value: Any, *, is_context: bool) -> Collection[Any] | None:
     """Return the items or the attributes of plain data, or None for a scalar or another object."""
     if isinstance(value, _SCALARS):
         return None
-    if isinstance(value, dict | list | tuple | deque | set | frozenset):
+    if isinstance(value, _COLLECTIONS):
         return value
-    kind = type(value)
-    is_model = hasattr(kind, "__pydantic_fields__")
-    is_record = is_model or dataclasses.is_dataclass(kind) or kind is SimpleNamespace
-    is_client = any(callable(getattr(kind, name, None)) for name in ("close", "aclose"))
-    if not (is_record or (is_context and not is_client)):
+    kind: type = type(value)
+    layout = _inspect_class(kind)
+    if not (layout.is_record or (is_context and not layout.is_client)):
         return None
-    slots = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
-    attributes = {name: getattr(value, name, None) for name in slots}
+    attributes = {name: getattr(value, name, None) for name in layout.slots}
     attributes |= getattr(value, "__dict__", {}) | (attributes.get("__pydantic_extra__") or {})
-    return {
-        name: item
-        for name, item in attributes.items()
-        if not isinstance(getattr(kind, name, None), cached_property)
-    }
+    for name in layout.cached_properties:
+        attributes.pop(name, None)
+    return attributes
+
+
+@lru_cache
+def _inspect_class(kind: type) -> _Layout:
+    is_model = hasattr(kind, "__pydantic_fields__")
+    members = {name: item for base in reversed(kind.__mro__) for name, item in vars(base).items()}
+    return _Layout(
+        is_record=is_model or dataclasses.is_dataclass(kind) or kind is SimpleNamespace,
+        is_client=any(callable(getattr(kind, name, None)) for name in ("close", "aclose")),
+        slots=[name for base in kind.__mro__ for name in vars(base).get("__slots__", ())],
+        cached_properties=[
+            name for name, item in members.items() if isinstance(item, cached_property)
+        ],
+    )
 
 
 def _pair_with_keys(items: Collection[Any]) -> Any:
@@ -134,8 +161,9 @@ def _pair_with_keys(items: Collection[Any]) -> Any:
 
 def _is_same(old: object, new: object) -> bool:
     """Compare plain values. Any other object, such as a connection, only has to stay in its place."""
-    is_plain = isinstance(old, (*_SCALARS, _Container)) and type(old) is type(new)
-    return old is new or (is_plain and old == new)
+    if old is new:
+        return True
+    return type(old) is type(new) and isinstance(old, (_Container, *_SCALARS)) and old == new
 
 
 def _name(path: Path) -> str:

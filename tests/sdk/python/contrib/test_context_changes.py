@@ -77,6 +77,47 @@ def test_only_a_change_of_plain_data_is_found(change, fields):
     assert len(before) == MAX_VALUES
 
 
+def test_class_of_many_rows_is_inspected_once():
+    lookups = []
+
+    class Counting(type):
+        def __getattribute__(cls, name):
+            lookups.append(name)
+            return super().__getattribute__(name)
+
+    @dataclass
+    class Row(metaclass=Counting):
+        number: int
+
+    rows = [Row(number) for number in range(1_000)]
+    before = read_values({"rows": rows})
+    rows[-1].number = 0
+    assert find_changes(before, read_values({"rows": rows})) == {"rows": "rows"}
+    assert len(lookups) < len(rows)
+
+
+def test_unchanged_context_is_compared_without_looking_up_its_paths():
+    hashed = []
+
+    class Key(str):
+        __slots__ = ()
+
+        def __hash__(self):
+            hashed.append(self)
+            return super().__hash__()
+
+    context = {Key("rows"): [{"id": number} for number in range(1_000)]}
+    before, after = read_values(context), read_values(context)
+    hashed.clear()
+    assert (find_changes(before, after), len(hashed)) == ({}, 0)
+
+
+def test_renamed_key_is_a_change_but_a_moved_one_is_not():
+    before = read_values({"a": 1, "b": 2})
+    assert list(find_changes(before, read_values({"a": 1, "c": 2}))) == ["b", "c"]
+    assert not find_changes(before, read_values({"b": 2, "a": 1}))
+
+
 def test_context_can_itself_be_a_connection():
     before = read_values(connection := Connection())
     connection.queries += 1
