@@ -25,7 +25,7 @@ from restante_agent._internal.handler_context import HandlerContext
 from restante_agent.client import run_blocking
 from restante_agent.job.delivery import RunningDelivery
 from restante_agent.job.handler_run import HandlerRun, cancel_on_stop
-from restante_agent.job.store import StepStore
+from restante_agent.job.store import StepStore, save_all
 from restante_agent.types import ClaimedEvent, StopReason, Waiting
 from restante_agent.types.decoding import decode
 from tests.sdk.js.node_tests import NEWEST_NODE, install_node, with_package_and_ai_sdk
@@ -58,8 +58,12 @@ class _World(StepStore):
     def is_ready(self, delivery):
         return True
 
-    async def save(self, delivery, step):
-        self.record("saved", step["name"], step["result"])
+    def start_saving(self, queue):
+        self.start(partial(save_all, queue, self.save))
+
+    async def save(self, delivery, steps):
+        for step in steps:
+            self.record("saved", step["name"], step["result"])
 
     def get_grace_seconds(self, delivery):
         return GRACE_SECONDS
