@@ -7,8 +7,8 @@ from functools import partial
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import SERVER
 from restante.ids import Prefix, parse_id
-from restante.inbox.publishing.members import publish_as_member
 from restante.models.members import Role
+from restante.operations.resend import resend
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support import asks
@@ -23,15 +23,17 @@ REPEAT = "This question is a repeat."
 def send_again(world: World, recipient: Caller, event_id: str, name: str = "sender") -> str:
     member = make_member(world, role=Role.TENANT_ADMIN, email=f"{name}@example.com")
     publish = partial(
-        publish_as_member,
+        resend,
         admin=AdminCaller.from_member(member, SERVER, sudo=True),
         recipient_id=parse_id(Prefix.AGENT, recipient.id),
         project="main",
         type="refund",
         payload=b'{"text": "Refund?"}',
         copy_of=event_id,
+        from_step=None,
     )
-    return world.state.database.run(publish).public_id
+    copy, _ = world.state.database.run(publish)
+    return copy.public_id
 
 
 def read_earlier(person: Browser, question_id: str) -> list[str]:

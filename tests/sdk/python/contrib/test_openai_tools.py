@@ -133,11 +133,15 @@ async def test_retry_gets_past_broken_arguments_that_fail_the_run(send, sent):
     assert (await job.run(), sent) == ("Done", ["Hi"])
 
 
+async def word_later(_):
+    return "Never ask again."
+
+
 @pytest.mark.parametrize(
     ("formatter", "text"),
     [
         (lambda error: f"{error.kind} {error.default_message}", "approval_rejected The tool did"),
-        (lambda _: asyncio.sleep(0, "Never ask again."), "Never ask again."),
+        (word_later, "Never ask again."),
         (lambda _: None, "a person declined"),
     ],
 )
