@@ -44,9 +44,7 @@ class GuideHost:
         home.mkdir()
 
     def start(self, command: str) -> Process:
-        command = command.replace("restante.example.com", self.host).replace(
-            "server.local", self.host
-        )
+        command = command.replace("restante.example.com", self.host)
         log = self.home / f"{len(list(self.home.glob('*.log')))}.log"
         process = Process(["sh", "-c", f"exec env {command}"], log=log, env=self.env, cwd=self.home)
         self.stack.callback(process.kill_group)
@@ -162,7 +160,7 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
 
 def test_home_guide_serves_a_local_name_with_caddys_ca(stack: ExitStack, tmp_path: Path) -> None:
     server = GuideHost(tmp_path / "server", f"server.local:{free_port()}", stack)
-    (commands,) = find_blocks("Use Caddy in your own network", "sh", page="customize-a-deployment")
+    (commands,) = find_blocks("Start without Docker", "sh")
     link = start_server(server, commands).replace("server.local", "127.0.0.1")
     authority = server.home / ".local/share/caddy/pki/authorities/local/root.crt"
     tls, name = ssl.create_default_context(cafile=authority), {"sni_hostname": "server.local"}
