@@ -16,7 +16,6 @@ from tests.support.paths import ROOT
 GUIDES = [
     "sdk/python/README.md",
     "sdk/js/README.md",
-    "docs/get-started/quickstart.md",
     "docs/how-to/write-an-agent.md",
     "docs/how-to/run-long-tasks.md",
     "docs/how-to/ask-a-person.md",

@@ -362,7 +362,7 @@ def test_front_page_has_description_and_links(app: Flask) -> None:
     assert {"/api/docs", "/problems", "/api/v1/openapi.json"} <= set(page.leads)
     text = app.test_client().get("/").text
     assert "durable inbox for AI agents" in text
-    assert "/docs/get-started/quickstart" in page.leads
+    assert "/docs/how-to/write-an-agent" in page.leads
 
 
 def test_every_problem_has_a_page_that_says_what_to_do(app: Flask) -> None:

@@ -156,7 +156,7 @@ def check_pages(url: str, sign_in: str) -> None:
         csrf = re.findall(r'name="csrf"\s+value="([^"]+)"', form.text)[0]
         http.base_url = form.url.join("/")
         http.post(sign_in, data={"csrf": csrf}).raise_for_status()
-        for path, text in (("/inboxes", "bob"), ("/docs", "Quickstart"), ("/api/docs", "scalar")):
+        for path, text in (("/inboxes", "bob"), ("/docs", "Get started"), ("/api/docs", "scalar")):
             page = http.get(path).raise_for_status().text
             assert text in page
             for asset in re.findall(r'"(/static/[^"]+)"', page):

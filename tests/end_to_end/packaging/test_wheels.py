@@ -50,7 +50,7 @@ for module in (app, restante, restante_agent):
 client = app.create_app().test_client()
 paths = ["/", "/api/docs", "/problems", "/api/v1/openapi.json", "/static/css/manual.css"]
 paths += ["/static/vendor/scalar-LICENSE", "/llms.txt", "/docs/README.md"]
-for path in (*paths, "/docs", "/docs/get-started/quickstart", "/docs/images/console.png"):
+for path in (*paths, "/docs", "/docs/get-started/concepts", "/docs/images/console.png"):
     assert client.get(path).status_code == 200, path
 assert client.post("/mcp", json={}).status_code == 401
 """
