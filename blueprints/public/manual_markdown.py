@@ -12,11 +12,23 @@ from restante_server.release import DOCS, TEMPLATES
 _CODE_BLOCK = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _RELATIVE_LINK = re.compile(r"\[([^\[\]]+)\]\(([^:#)]+)(?:#[^)]*)?\)")
 _DEMO_LINK = re.compile(rf"(\]\(|<){re.escape(DEFAULT_PUBLIC_URL)}/")
+_TUTORIAL = "get-started/first-event-with-curl.md"
+_TUTORIAL_PARTS = {
+    "{{ script }}": re.compile(r"^```sh file=restante\.sh\n(.*?)\n```$", re.DOTALL | re.MULTILINE),
+    "{{ requests }}": re.compile(r"^(\| Request \|.*?)\n\n", re.DOTALL | re.MULTILINE),
+}
 
 
 def load_llms_txt(public_url: str) -> str:
-    """Return the text of /llms.txt. Jinja is not used, because it would remove the indentation."""
-    return TEMPLATES["llms.txt"].decode().replace("{{ url }}", public_url)
+    """Return the text of /llms.txt, with the tutorial's script and its table of requests.
+
+    Jinja is not used, because it would remove the indentation.
+    """
+    text = TEMPLATES["llms.txt"].decode().replace("{{ url }}", public_url)
+    for placeholder, pattern in _TUTORIAL_PARTS.items():
+        (part,) = pattern.findall(DOCS[_TUTORIAL].decode())
+        text = text.replace(placeholder, part)
+    return text
 
 
 @cache

@@ -18,6 +18,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change
+from tests.docs.request_table import list_table_commands
 from tests.support.serving import Serve
 from tests.support.world import Caller, World, verbs
 
@@ -33,9 +34,13 @@ class Reader:
     folder: Path
 
     def run(self, marker: str, /, **values: object) -> subprocess.CompletedProcess[str]:
-        """Run the only code block that contains `marker`, with values for its placeholders."""
-        blocks = re.findall(r"^```sh\n(.*?)^```$", self.text, re.MULTILINE | re.DOTALL)
-        (script,) = (block for block in blocks if marker in block)
+        """Run the only command that contains `marker`, with values for its placeholders."""
+        commands = [
+            *re.findall(r"^```sh\n(.*?)^```$", self.text, re.MULTILINE | re.DOTALL),
+            *(f"{command}\n" for command in re.findall(r"`(sh restante\.sh \S+)`", self.text)),
+            *list_table_commands(self.text).values(),
+        ]
+        (script,) = (command for command in commands if marker in command)
         for placeholder, value in values.items():
             script = script.replace(placeholder, str(value))
         return subprocess.run(
@@ -57,7 +62,7 @@ class Reader:
         assert done.returncode == 0, done.stderr
 
     def claim(self) -> Any:
-        (event,) = self.call("inbox/claim")["events"]
+        (event,) = self.call('"describe"')["events"]
         return event
 
     def settle(self, marker: str, event: Any) -> Any:
@@ -117,7 +122,7 @@ def test_reader_publishes_claims_asks_releases_and_acks(
     assert at_once.settle('"delay_seconds"', event)["status"] == "pending"
 
     question_id = reader.settle('"ask"', reader.claim())["question_id"]
-    assert reader.call("inbox/claim")["events"] == []
+    assert reader.call("inbox/claim' ")["events"] == []  # The table's claim
     reply(person, question_id, decision="decline")
     event = reader.claim()
     answer = event["answer"]
@@ -147,6 +152,6 @@ def test_failed_request_prints_the_error_and_fails(agent: Caller, reader: Reader
     assert done.returncode != 0
     assert json.loads(done.stdout)["type"] == "/problems/recipient-refused"
     reader.set_up(agent.id, "wrong")
-    done = reader.run("inbox/claim")
+    done = reader.run('"describe"')
     assert done.returncode != 0
     assert json.loads(done.stdout)["error"] == "invalid_client"
