@@ -1,10 +1,12 @@
-"""Run the fallback, the batch and the compensation that the guide to long tasks shows."""
+"""Run the examples of the guide to long tasks in which a step can fail."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -26,7 +28,7 @@ class OutOfStockError(Exception):
 def load_job(heading: str, payload: object = None, **services: Mock) -> Callable[[], Any]:
     """Return a function that runs a section's handler, with the steps of its earlier runs."""
     names: dict[str, Any] = {"CardError": CardError, "OutOfStockError": OutOfStockError}
-    names |= {"Reject": Reject, **services}
+    names |= {"Reject": Reject, "asyncio": asyncio, "partial": partial, **services}
     (code,) = find_blocks(heading, "python", page="run-long-tasks")
     exec(code, names)  # noqa: S102 - the guide's own code
     steps: dict[str, Any] = {}
@@ -34,7 +36,8 @@ def load_job(heading: str, payload: object = None, **services: Mock) -> Callable
     def run() -> Any:
         delivery = make_delivery(payload, steps=steps)
         try:
-            return run_handler(names["handle"], delivery)
+            outcome = run_handler(names["handle"], delivery)
+            return asyncio.run(outcome) if asyncio.iscoroutine(outcome) else outcome
         finally:
             steps.update(get_saved_steps(delivery))
 
@@ -61,11 +64,21 @@ def test_batch_retries_only_its_failed_items() -> None:
     assert [call.args[0] for call in send_mail.call_args_list] == [1, 2, 3, 1, 3]
 
 
-def test_compensation_rejects_and_a_redrive_would_ship() -> None:
+def test_parallel_steps_repeat_only_the_one_that_failed() -> None:
+    fetch = AsyncMock(side_effect=["A", OSError, "C", "B"])
+    run = load_job("Run steps in parallel", {"urls": ["a", "b", "c"]}, fetch=fetch)
+    with pytest.raises(OSError, match=r"^$"):
+        run()
+    assert run() == ["A", "B", "C"]
+    assert [call.args[0] for call in fetch.call_args_list] == ["a", "b", "c", "b"]
+
+
+def test_redrive_does_not_ship_a_refunded_order() -> None:
     card, refund = Mock(return_value="ch_1"), Mock(return_value=None)
     ship = Mock(side_effect=[OutOfStockError, "shipped"])
     run = load_job("Undo earlier steps", charge_card=card, ship_order=ship, refund=refund)
-    assert run() == Reject("The order is out of stock, and was refunded.")
-    assert run() == "shipped"  # In a test, the run after a rejection is a redrive.
+    for _ in range(2):  # In a test, the run after a rejection is a redrive.
+        assert run() == Reject("The order is out of stock, and was refunded.")
+    ship.assert_called_once_with()
     card.assert_called_once_with()
     refund.assert_called_once_with("ch_1")

@@ -18,10 +18,13 @@ from tests.support.phone import Phone
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
 
-PYTHON_HANDLER, START_JOB, START_RESEARCHER, JAVASCRIPT_HANDLER = (
+PYTHON_HANDLER, START_JOB, START_RESEARCHER = (
     block.text
     for block in blocks(ROOT / "docs/how-to/run-long-tasks.md")
     if block.options.get("tested-by") == "tests/docs/test_whole_job.py"
+)
+(JAVASCRIPT_HANDLER,) = re.findall(
+    r"(?ms)^async function handle\(.*?^}", (ROOT / "examples/support_job.mjs").read_text()
 )
 DRAFT = "Dear customer, your order ships on Friday."
 
