@@ -18,7 +18,7 @@ from tests.support.paths import ROOT
 async def test_replays_add_each_message_to_the_session_once():
     agents.set_tracing_disabled(True)
     page = blocks(ROOT / "docs/how-to/use-an-agent-framework.md")
-    (block,) = (block for block in page if block.heading == "Keep a history")
+    (block,) = (block for block in page if block.heading == "Replace a session")
     assistant = agents.Agent("bot", model=OpenAiModel(script := Script()))
     exec(block.text, program := {"RestanteRunner": RestanteRunner, "assistant": assistant})  # noqa: S102
     with closing(agents.SQLiteSession("ticket")) as session:
