@@ -22,7 +22,7 @@ from tests.support.programs.sentry import run_tracker
 
 pytestmark = pytest.mark.slow
 
-PAGE = ROOT / "docs/how-to/write-an-agent.md"
+PAGE = ROOT / "docs/how-to/report-failures-to-sentry.md"
 # Each program runs a worker until its inbox is empty, and then gives requests to a receiver.
 PROGRAMS = {
     "python": """
@@ -80,11 +80,7 @@ def build_callback_request(name: str, max_attempts: int) -> dict[str, object]:
 def test_only_the_last_failure_is_reported_with_its_stack_trace(
     server: SdkServer, language: str, tmp_path: Path
 ) -> None:
-    (handler,) = (
-        block.text
-        for block in blocks(PAGE)
-        if block.heading.endswith("Report failures to Sentry") and block.language == language
-    )
+    (handler,) = (block.text for block in blocks(PAGE) if block.language == language)
     account = server.agent()
     with account.client() as client:
         client.publish(account.client_id, {"name": "worker, first"}, max_attempts=100)

@@ -16,7 +16,7 @@ from tests.support.processes import Process
 
 pytestmark = pytest.mark.version_matrix(reason="repeats a lost connection for each web framework")
 
-PAGE = ROOT / "docs/how-to/write-an-agent.md"
+PAGE = ROOT / "docs/how-to/run-a-worker-in-a-web-application.md"
 DJANGO_APPLICATION = """
 import os, django, pymysql, sqlalchemy
 from django.conf import settings

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -46,10 +47,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SdkServer]:
 
 @pytest.fixture
 def agent(server: SdkServer, tmp_path: Path) -> Iterator[GuideAgent]:
-    for page in ("write-an-agent.md", "use-langgraph.md"):
-        for block in blocks(ROOT / "docs/how-to" / page):
-            if block.options.get("file") in (*COMMANDS, "resumable_agent.py"):
-                (tmp_path / block.options["file"]).write_text(block.text)
+    shutil.copytree(ROOT / "examples/forward", tmp_path, dirs_exist_ok=True)
+    for block in blocks(ROOT / "docs/how-to/use-langgraph.md"):
+        if block.options.get("file") == "resumable_agent.py":
+            (tmp_path / "resumable_agent.py").write_text(block.text)
     (tmp_path / "instance").mkdir()
     (tmp_path / "node_modules").mkdir()
     (tmp_path / "node_modules/restante-agent").symlink_to(ROOT / "sdk/js")

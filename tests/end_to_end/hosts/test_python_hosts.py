@@ -14,7 +14,6 @@ import httpx2
 import pytest
 
 from restante_agent.types import Receipt
-from tests.docs.pages import blocks
 from tests.end_to_end.progress.receivers import CallbackServer
 from tests.support.paths import ROOT
 from tests.support.ports import is_listening
@@ -112,7 +111,7 @@ import os
 threading.Thread(target=app.run, kwargs={"port": int(os.environ["PORT"])}).start()
 Agent(Client(), work).run()
 """
-(GUIDE,) = [b.text for b in blocks(ROOT / "docs/how-to/write-an-agent.md") if "lifespan" in b.text]
+GUIDE = (ROOT / "examples/fastapi_worker.py").read_text()
 LIFESPAN = GUIDE.replace("AsyncClient(), handle", "AsyncClient(), work_async")
 
 GUNICORN = "gunicorn main:app --bind 127.0.0.1:{PORT}"
