@@ -15,7 +15,6 @@ import django
 from django.conf import settings
 from django.db import connection, models, transaction
 
-from restante_agent import Publication
 from restante_agent.outbox import enqueue
 
 settings.configure(
@@ -38,12 +37,13 @@ class Order(models.Model):
 @transaction.atomic
 def place_order(item: str) -> None:
     order = Order.objects.create(item=item)
-    event = Publication(
-        recipients=["demo-agent"],
+    enqueue(
+        connection,
+        "demo-agent",
+        {"order_id": str(order.id), "item": item},
         type="order.placed",
-        payload={"order_id": str(order.id), "item": item},
+        idempotency_key=f"order-placed-{order.id}",
     )
-    enqueue(connection, event, idempotency_key=f"order-placed-{order.id}")
 
 
 if __name__ == "__main__":

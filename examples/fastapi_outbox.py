@@ -18,7 +18,6 @@ from sqlalchemy import String
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from restante_agent import Publication
 from restante_agent.outbox import add_tables, enqueue_async
 
 IN_STOCK = {"teapot", "kettle"}
@@ -54,14 +53,15 @@ app = FastAPI(lifespan=lifespan)
 @app.post("/orders/{item}", status_code=201)
 async def place_order(item: str) -> dict[str, str]:
     order_id = uuid.uuid4()
-    event = Publication(
-        recipients=["demo-agent"],
-        type="order.placed",
-        payload={"order_id": str(order_id), "item": item},
-    )
     async with sessions.begin() as session:
         session.add(Order(id=order_id, item=item))
-        await enqueue_async(session, event, idempotency_key=f"order-placed-{order_id}")
+        await enqueue_async(
+            session,
+            "demo-agent",
+            {"order_id": str(order_id), "item": item},
+            type="order.placed",
+            idempotency_key=f"order-placed-{order_id}",
+        )
         if item not in IN_STOCK:  # An exception rolls back the order and its event.
             raise HTTPException(409, f"The {item} is out of stock.")
     return {"order_id": str(order_id)}

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import configparser
 import json
+import re
 import shlex
 import subprocess
 import sys
 import uuid
-from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import replace
-from itertools import pairwise
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,7 +19,7 @@ from sqlalchemy import Engine, NullPool, create_engine, text
 
 from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue
-from tests.docs.checkout import follow, serve_demo
+from tests.docs.checkout import Checkout, follow, serve_demo, serve_production
 from tests.docs.command_words import PROGRAMS
 from tests.docs.pages import Block, blocks
 from tests.support.databases.postgres import PostgresServer
@@ -29,7 +28,6 @@ from tests.support.programs import node_postgres
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
 
-THIS_FILE = "tests/docs/test_outbox_pages.py"
 PAGE = list(blocks(ROOT / "docs" / "how-to" / "publish-with-an-outbox.md"))
 AGENT_CLI = PROGRAMS["restante-agent"]
 DJANGO_MIGRATE = """
@@ -45,14 +43,6 @@ call_command("migrate", "shop", "0001")
 assert django.db.connection.introspection.table_names() == ["django_migrations"]
 call_command("migrate")
 """
-
-
-def find_snippets(language: str) -> list[str]:
-    return [
-        block.text
-        for block in PAGE
-        if block.language == language and block.options == {"tested-by": THIS_FILE}
-    ]
 
 
 def run_outbox_command(database_url: str, *words: str) -> str:
@@ -120,9 +110,27 @@ def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands
 
 def test_excerpts_match_the_examples_that_the_page_runs() -> None:
     excerpts = [block for block in PAGE if "excerpt" in block.options]
-    assert len(excerpts) == 5
+    assert len(excerpts) == 2
     for block in excerpts:
         assert block.text in (ROOT / block.options["excerpt"]).read_text()
+
+
+def read_commands(example: str) -> str:
+    """Return the commands in the comment or docstring at the top of an example."""
+    header = (ROOT / "examples" / example).read_text().partition("\nimport ")[0]
+    return "\n".join(re.findall(r"^(?:// )?    (.+)", header, re.MULTILINE))
+
+
+def build_order_steps(commands: str) -> list[Block]:
+    """Return steps that run an example, and expect only its committed order in the inbox."""
+    listen = "source instance/demo-agent.env\nrestante-agent listen --print --until-empty"
+    received = '#… order.placed from demo-producer: {"order_id": "…", "item": "teapot"}'
+    return [
+        Block("", "sh", commands),
+        Block("", "text", "… Stopped. Rows sent: 1. New poison rows: 0."),
+        Block("", "sh", listen),
+        Block("", "text", received),
+    ]
 
 
 def test_node_example_publishes_only_the_committed_order(
@@ -130,14 +138,19 @@ def test_node_example_publishes_only_the_committed_order(
 ) -> None:
     skip_if_unavailable(node)
     link = shlex.join(["ln", "-s", str(skip_if_unavailable(node_postgres.install)), "node_modules"])
-    prepare, *steps = PAGE
-    run_example, sent = next(pair for pair in pairwise(steps) if "npm install" in pair[0].text)
-    command = run_example.text.replace("npm install pg", link)
-    listen, received = next(pair for pair in pairwise(steps) if "teapot" in pair[1].text)
-    page = [prepare, replace(run_example, text=command, options={}), sent, listen, received]
+    commands = read_commands("node_outbox.mjs").replace("npm install pg", link)
     postgres_server.create_database("node_shop")
     with serve_demo(tmp_path, {"DATABASE_URL": postgres_server.url + "node_shop"}) as checkout:
-        follow(checkout, page)
+        follow(checkout, build_order_steps(commands))
+
+
+@pytest.mark.long_simulation(reason="starts a demo and a Django application")
+@pytest.mark.parametrize("serve", [serve_demo, serve_production])
+def test_django_example_publishes_only_the_committed_order(
+    serve: Callable[[Path], AbstractContextManager[Checkout]], tmp_path: Path
+) -> None:
+    with serve(tmp_path) as checkout:
+        follow(checkout, build_order_steps(read_commands("django_outbox.py")))
 
 
 @pytest.mark.long_simulation(reason="starts a demo and a web application")
@@ -154,7 +167,7 @@ def test_fastapi_example_publishes_only_the_committed_order(tmp_path: Path) -> N
         shop -X POST http://shop/orders/piano -w '\\n'
     """
     steps = [
-        PAGE[0],
+        Block("", "sh", "source .venv/bin/activate\nsource instance/demo-producer.env"),
         Block("", "sh", f"source .venv/bin/activate\n{start}", {"background": ""}),
         Block("", "sh", place_orders),
         Block("", "text", '{"order_id":"…"}\n{"detail":"The piano is out of stock."}'),
@@ -166,7 +179,7 @@ def test_fastapi_example_publishes_only_the_committed_order(tmp_path: Path) -> N
 
 
 def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:
-    (migration,) = find_snippets("python")
+    migration = (ROOT / "examples/django_outbox_migration.py").read_text()
     url, folder = f"sqlite:///{tmp_path / 'shop.db'}", tmp_path / "shop" / "migrations"
     folder.mkdir(parents=True)
     (folder / "__init__.py").touch()
@@ -178,9 +191,9 @@ def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -
 
 
 def test_systemd_unit_relays_with_the_variables_of_its_environment_file(tmp_path: Path) -> None:
-    variables, unit_text = find_snippets("ini")
+    (variables,) = [block.text for block in PAGE if block.language == "ini"]
     unit = configparser.ConfigParser()
-    unit.read_string(unit_text)
+    unit.read_string((ROOT / "examples/restante-outbox.service").read_text())
     program, *words = shlex.split(unit["Service"]["ExecStart"])
     names = [
         line.partition("=")[0] for line in [*variables.splitlines(), unit["Service"]["Environment"]]
