@@ -78,11 +78,11 @@ def test_new_secret_rotates_once(webhook: CallbackSetup) -> None:
 @pytest.mark.parametrize("deployed", [0, 8])
 def test_unused_secrets_do_not_end_the_one_in_use(webhook: CallbackSetup, deployed: int) -> None:
     callback_id, in_use = webhook.approve_new(), SECRET
-    for _ in range(deployed):
+    for number in range(deployed):
         in_use = generate_secret()
         webhook.outside.receiver.answering = right(in_use)
         repeat(webhook, secret=in_use)
-        webhook.world.pass_time(3600)
+        webhook.world.pass_time(3600 - 60 * number)  # The one in use has had the shortest time.
     path = f"A/callbacks/{callback_id}"
     for _ in range(MAX_OLD_SECRETS + 3):
         assert (
