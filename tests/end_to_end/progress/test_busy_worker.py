@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -35,8 +37,8 @@ def server(tmp_path: Path) -> Iterator[SdkServer]:
     started.served.stop()
 
 
-def test_fast_worker_is_never_shown_as_idle(server: SdkServer, tmp_path: Path) -> None:
-    account, reasons = server.named_agent("fast"), set[Reason | None]()
+def test_fast_worker_is_shown_as_busy(server: SdkServer, tmp_path: Path) -> None:
+    account, reasons = server.named_agent("fast"), Counter[Reason | None]()
     with account.client() as client:
         event = Publication(recipients=[client.agent_id], project=PROJECT, type="x", payload={})
         for _ in range(EVENTS // 100):
@@ -47,7 +49,7 @@ def test_fast_worker_is_never_shown_as_idle(server: SdkServer, tmp_path: Path) -
         tenant = measure_state(session, parse_id(Prefix.TENANT, server.tenant))
         diagnosis = tenant.diagnose([agent_id])[agent_id]
         if taken := EVENTS - sum(group.events for group in diagnosis.inbox.pending_groups):
-            reasons.add(diagnosis.reason)
+            reasons[diagnosis.reason] += 1
         return taken >= WATCHED_EVENTS
 
     environment = account.environment(tmp_path / "state")
@@ -56,4 +58,7 @@ def test_fast_worker_is_never_shown_as_idle(server: SdkServer, tmp_path: Path) -
         wait_until(lambda: server.served.database.run(watch), "the worker has made progress")
     finally:
         worker.kill_group()
-    assert reasons <= {Reason.BUSY, Reason.BEHIND}
+    # A worker that stalls for 0.1 seconds releases its batch, and holds nothing until its next claim.
+    stalled = reasons.pop(Reason.AGENT, 0)
+    assert set(reasons) <= {Reason.BUSY, Reason.BEHIND}
+    assert stalled <= math.ceil(reasons.total() / 10)

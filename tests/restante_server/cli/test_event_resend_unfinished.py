@@ -115,7 +115,8 @@ def test_job_that_asked_the_original_learns_that_it_was_cancelled(cli, jobs):
 
 
 @pytest.mark.parametrize("ending", ["ack", "reject"])
-def test_copy_runs_under_the_originals_rules(cli, jobs, ending):
+def test_copy_runs_under_the_originals_rules(cli, jobs, ending, monkeypatch):
+    monkeypatch.setattr("random.random", lambda: 0.5)  # The delay is half of the backoff.
     rules = {"priority": 7, "max_attempts": 2, "reply_to": "researcher", "causation_id": "mail-6"}
     backoff = {"base_seconds": 3000, "max_seconds": 3000}
     jobs.start(**rules, backoff=backoff, expires_in_seconds=90_000)
