@@ -1,128 +1,104 @@
-"""Search the documentation by section.
+"""Search the documentation.
 
-Every word of the query must be the prefix of a word in the section or in its page's title. The
-route is public, so the search uses an index to stay cheap.
+A page needs only one word of the query, and ranks higher for more and rarer words. Its score adds
+that of the whole page to that of its best section, which the result links to.
 """
 
 from __future__ import annotations
 
 import re
-import textwrap
 import time
-from bisect import bisect_left
-from collections import Counter
 from dataclasses import dataclass
 from functools import cache
+from itertools import pairwise
+from typing import NamedTuple
 
-from markupsafe import Markup, escape
+from markupsafe import Markup
 
 from blueprints.public import manual_pages
+from blueprints.public.manual_pages import ManualPage, ManualSection
+from restante_server.text_index import TextIndex
 
-MAX_RESULTS = 30
-MAX_QUERY_LENGTH = 100
-MAX_QUERY_WORDS = 8
+MAX_RESULTS = 20
+MAX_QUERY_LENGTH = 200
+MAX_QUERY_WORDS = 16
 _WORD = re.compile(r"[^\W_]+")
 """Underscores separate words, so that "rate_limit" finds "rate limit"."""
-_WORD_START = r"(?<![^\W_])"
-_SUFFIX = re.compile(r"(?<=\w{4})(ies|ing|ed|es|cy|s|y)$")
-"""Removed from query words, so that "retries" finds "retry" and "monitoring" finds "monitor"."""
-_EXCERPT_MARGIN = 90
-_MAX_TEXT_SCORE = 5
-_PAGE_TITLE_SCORE = 4
-_HEADING_SCORE = 10
-_EXACT_HEADING_SCORE = 5
-_PHRASE_SCORE = 10
-_INTRODUCTION_SCORE = 3
+_QUESTION_WORD = re.compile(
+    r"a|an|and|are|be|can|could|did|do|does|for|from|how|i|if|in|is|it|me|my|of|on|or|our|s|should"
+    r"|so|t|that|the|there|this|to|us|want|was|way|we|what|when|where|which|why|will|with|would"
+)
+"""Words that say nothing about a question's subject. Some are rare in a manual, and would count most."""
 _DECISIONS = "explanation/decisions"
 
 
 @dataclass(frozen=True, slots=True)
 class ManualSearchResult:
-    """A section that matches a search, with a highlighted excerpt."""
+    """A page that matches a search, with its best section and a highlighted excerpt."""
 
-    page: manual_pages.ManualPage
-    section: manual_pages.ManualSection
+    page: ManualPage
+    section: ManualSection
     excerpt: Markup
 
 
+class _Index(NamedTuple):
+    """The manual's sections, each with the number of its page, and an index of each kind."""
+
+    pages: list[ManualPage]
+    sections: list[tuple[int, ManualSection]]
+    by_page: TextIndex
+    by_section: TextIndex
+
+
 def search(query: str) -> list[ManualSearchResult]:
-    """Return the 30 best sections. Design decisions come after all other pages."""
-    words = dict.fromkeys(_WORD.findall(query[:MAX_QUERY_LENGTH].lower()))
-    wording = " ".join(list(words)[:MAX_QUERY_WORDS])
-    stems = [_SUFFIX.sub("", word) for word in words][:MAX_QUERY_WORDS]
-    if not stems:
+    """Return the 20 best pages. Design decisions come after all other pages."""
+    if not (phrases := _list_phrases(query)):
         return []
-    scores = [_score_sections(stem) for stem in stems]
-    phrase = re.compile(_WORD_START + r"[^\W_]*[\W_]".join(stems), re.IGNORECASE)
+    index = _build_index()
+    page_scores, section_scores = index.by_page.score(phrases), index.by_section.score(phrases)
+    best_sections: dict[int, int] = {}
+    for number in sorted(section_scores, key=section_scores.__getitem__, reverse=True):
+        best_sections.setdefault(index.sections[number][0], number)
 
-    def rank(number: int) -> tuple[bool, int, int]:
-        page, section = _all_sections()[number]
-        score = sum(by_section[number] for by_section in scores)
-        if wording in section.title.lower():
-            score += _EXACT_HEADING_SCORE
-        if section.level == 1:
-            score += _INTRODUCTION_SCORE
-        if len(stems) > 1 and phrase.search(f"{section.title} {section.text}"):
-            score += _PHRASE_SCORE
-        return page.name == _DECISIONS, -score, number
+    def rank(page: int) -> tuple[bool, float]:
+        score = page_scores[page] + section_scores[best_sections[page]]
+        return index.pages[page].name == _DECISIONS, -score
 
-    ranked = sorted(set(scores[0]).intersection(*scores[1:]), key=rank)
-    best = [_all_sections()[number] for number in ranked[:MAX_RESULTS]]
-    matches = re.compile(rf"{_WORD_START}((?:{'|'.join(stems)})\w*)", re.IGNORECASE)
-    return [ManualSearchResult(page, section, _excerpt(section, matches)) for page, section in best]
+    return [
+        ManualSearchResult(
+            index.pages[page],
+            index.sections[best_sections[page]][1],
+            index.by_section.make_excerpt(best_sections[page], phrases),
+        )
+        for page in sorted(best_sections, key=rank)[:MAX_RESULTS]
+    ]
 
 
-def _score_sections(prefix: str) -> dict[int, int]:
-    """Score each section for a prefix. `lease` matches `leases`, but not `release`."""
-    index = _search_index()
-    first, end = (bisect_left(index, (bound,)) for bound in (prefix, prefix + "\U0010ffff"))
-    titles, texts = Counter[int](), Counter[int]()
-    for _, number, title_score, count_in_text in index[first:end]:
-        titles[number] = max(titles[number], title_score)
-        texts[number] += count_in_text
-    return {n: titles[n] + min(texts[n], _MAX_TEXT_SCORE) for n in texts}
+def _list_phrases(query: str) -> list[str]:
+    """Return a query's words, and each pair of neighbors, so that "rate limit" counts as a term."""
+    typed = dict.fromkeys(_WORD.findall(query[:MAX_QUERY_LENGTH].lower()))
+    words = [word for word in typed if not _QUESTION_WORD.fullmatch(word)][:MAX_QUERY_WORDS]
+    return [*words, *map(" ".join, pairwise(words))]
 
 
 @cache
-def _all_sections() -> list[tuple[manual_pages.ManualPage, manual_pages.ManualSection]]:
-    sections = []
+def _build_index() -> _Index:
+    pages = []
     for name in manual_pages.list_page_names():
         if name != manual_pages.INDEX:
-            page = manual_pages.load_page(name)
-            sections += [(page, section) for section in page.sections]
+            pages.append(manual_pages.load_page(name))
             time.sleep(0.001)  # Rendering all pages takes seconds, so let other requests run.
-    return sections
-
-
-@cache
-def _search_index() -> list[tuple[str, int, int, int]]:
-    """Return sorted entries of (word, section number, score for titles, count in the text)."""
-    entries = []
-    for number, (page, section) in enumerate(_all_sections()):
-        title, heading, text = map(_count_words, (page.title, section.title, section.text))
-        for word in title | heading | text:
-            score = _PAGE_TITLE_SCORE if word in title else 0
-            if word in heading:
-                score += _HEADING_SCORE
-            entries.append((word, number, score, text[word]))
-    return sorted(entries)
-
-
-def _count_words(text: str) -> Counter[str]:
-    return Counter(_WORD.findall(text.lower()))
-
-
-def _excerpt(section: manual_pages.ManualSection, prefixes: re.Pattern[str]) -> Markup:
-    """Return the text around the first match, with all matches highlighted."""
-    text = " ".join(section.text.split())
-    position = first.start() if (first := prefixes.search(text)) else 0
-    start = text.rfind(" ", 0, max(0, position - _EXCERPT_MARGIN)) + 1
-    excerpt = ("… " if start else "") + textwrap.shorten(
-        text[start : start + 4 * _EXCERPT_MARGIN], 3 * _EXCERPT_MARGIN, placeholder=" …"
+    sections = [(number, section) for number, page in enumerate(pages) for section in page.sections]
+    return _Index(
+        pages,
+        sections,
+        by_page=TextIndex(map(_describe_page, pages)),
+        by_section=TextIndex(
+            (pages[page].title, section.title, section.text) for page, section in sections
+        ),
     )
-    parts = prefixes.split(excerpt)
-    marked = [
-        Markup("<mark>%s</mark>") % part if part_number % 2 else escape(part)
-        for part_number, part in enumerate(parts)
-    ]
-    return Markup("").join(marked)
+
+
+def _describe_page(page: ManualPage) -> tuple[str, str, str]:
+    headings = " ".join(section.title for section in page.sections)
+    return page.title, headings, " ".join(section.text for section in page.sections)

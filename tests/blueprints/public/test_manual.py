@@ -11,7 +11,7 @@ from flask import Flask
 from flask.testing import FlaskClient
 
 from blueprints.public.manual_pages import INDEX, list_page_names, load_sidebar
-from blueprints.public.manual_search import MAX_QUERY_WORDS, search
+from blueprints.public.manual_search import MAX_QUERY_WORDS, MAX_RESULTS, search
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,7 @@ def test_sidebar_lists_every_page_in_four_groups() -> None:
 
 
 def test_sidebar_marks_the_current_page(client: FlaskClient) -> None:
-    path = "/docs/get-started/quickstart"
+    path = "/docs/get-started/concepts"
     assert re.findall(r'href="([^"]+)"\s+aria-current', client.get(path).text) == [path]
 
 
@@ -122,10 +122,14 @@ def test_unknown_page_returns_404(client: FlaskClient, path: str) -> None:
     assert client.get(path).status_code == 404
 
 
+def list_pages(query: str) -> list[str]:
+    return [result.page.name for result in search(query)]
+
+
 def test_search_finds_the_matching_section(client: FlaskClient) -> None:
     page = fetch_page(client, "/docs/search?q=quickstart")
     found = [link for link in page.links if link.startswith("/docs/") and "#" in link]
-    assert found[0] == "/docs/get-started/quickstart#quickstart-in-python"
+    assert found[0] == "/docs/get-started/installation#quickstart-run-the-demo"
     assert "<mark>" in client.get("/docs/search?q=idempotency").text
 
 
@@ -135,15 +139,28 @@ def test_search_lists_design_decisions_last() -> None:
     assert is_decision == sorted(is_decision)
 
 
-def test_search_requires_all_words(client: FlaskClient) -> None:
-    assert "No results" in client.get("/docs/search?q=idempotency+xyzzy").text
+def test_search_needs_only_one_word(client: FlaskClient) -> None:
+    assert list_pages("idempotency xyzzy") == list_pages("idempotency") != []
+    assert "No results" in client.get("/docs/search?q=xyzzy").text
     assert "Search the docs" in client.get("/docs/search").text
 
 
 def test_search_deduplicates_and_limits_words() -> None:
-    assert search("t " * 50) == search("T") != []
-    most = " ".join("abcdefistw"[:MAX_QUERY_WORDS])
-    assert search(f"{most} xyzzy") == search(most) != []
+    assert search("lease " * 20) == search("How do I LEASE?") != []
+    most = " ".join(f"x{number}y" for number in range(MAX_QUERY_WORDS))
+    assert search(f"{most} lease") == []
+
+
+def test_search_lists_each_page_once() -> None:
+    pages = list_pages("event")
+    assert len(set(pages)) == len(pages) == MAX_RESULTS
+
+
+@pytest.mark.parametrize(
+    "query", ['NOT "lease', "lease* NEAR(", "title:lease", "lease\x00\u0301 ²"]
+)
+def test_search_has_no_operators(query: str) -> None:
+    assert search(query)
 
 
 def test_search_query_is_escaped(client: FlaskClient) -> None:
@@ -200,4 +217,4 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
     ],
 )
 def test_terms_from_other_queues_find_the_right_page(term: str, page: str) -> None:
-    assert page in [result.page.name for result in search(term)[:5]]
+    assert page in list_pages(term)[:5]
