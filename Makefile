@@ -17,8 +17,11 @@ CHAOS_ARGS ?=
 PORT ?= 8000
 
 .PHONY: help
-help: ## List the targets
-	@grep -hE '^[a-z][a-z-]*:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-16s %s\n", $$1, $$2 }'
+help:
+	@awk -F':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } \
+		/^[a-z][a-z-]*:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+##@ Start here
 
 .PHONY: serve
 serve: venv-runtime ## Start a local server on SQLite with a demo tenant (options: PORT=8000)
@@ -28,6 +31,75 @@ serve: venv-runtime ## Start a local server on SQLite with a demo tenant (option
 .PHONY: test
 test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon (options: PYTEST_ARGS="-k claim")
 	@exec $(BIN)/python -m pytest --tier fast -n2 $(PYTEST_ARGS)
+
+# macOS has fewer system calls than Linux, so one mypy run covers both.
+.PHONY: lint
+lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and the import rules
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/djlint templates --check --lint
+	$(BIN)/python scripts/check_spelling.py
+	$(BIN)/mypy --platform darwin
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 sdk/python/restante_agent
+	$(BIN)/deptry .
+	$(BIN)/lint-imports --no-logo
+	$(BIN)/python -m tests.architecture.check_test_imports
+
+##@ Develop
+
+.PHONY: format
+format: venv ## Format the code and templates, and apply safe lint fixes
+	$(BIN)/ruff check --fix-only .
+	$(BIN)/ruff format .
+	$(BIN)/djlint templates --reformat --quiet --warn
+
+.PHONY: lint-js
+lint-js: $(JS_TOOLS) ## Check the JavaScript's format, lint and types with Biome and TypeScript; needs npm
+	$(JS_TOOLS)/.bin/biome ci --error-on-warnings
+	$(JS_TOOLS)/.bin/tsc --project scripts/javascript
+
+.PHONY: format-js
+format-js: $(JS_TOOLS) ## Format the JavaScript, and apply safe lint fixes; needs npm
+	$(JS_TOOLS)/.bin/biome check --write
+
+$(JS_TOOLS): scripts/javascript/package-lock.json
+	npm ci --prefix scripts/javascript --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+.PHONY: venv
+venv: ## Create the development environment in .venv
+	@sh scripts/bootstrap.sh dev
+
+.PHONY: venv-runtime
+venv-runtime:
+	@sh scripts/bootstrap.sh runtime
+
+.PHONY: size
+size: venv-runtime ## Count the lines of code, imports and docstrings in the server and the SDKs
+	@$(BIN)/python scripts/size.py
+
+.PHONY: screenshots
+screenshots: venv ## Save a screenshot of every console page in screenshots/, and update the README's pictures
+	@$(BIN)/python -m tests.end_to_end.browser.readme_images
+	@exec $(BIN)/python -m tests.end_to_end.browser.screenshots
+
+.PHONY: clean
+clean: ## Delete .venv and the caches, but keep the data in instance/
+	rm -rf .venv $(JS_TOOLS) .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage dist htmlcov
+	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+##@ Run more tests
+
+.PHONY: ci
+ci: venv ## Run CI's checks on this machine: lint, lint-js, test and test-integration
+	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint lint-js collected test-tools
+	@$(MAKE) --no-print-directory test
+	@$(MAKE) --no-print-directory test-integration
+
+# Compile the tests once, while mypy runs, instead of in each pytest worker.
+.PHONY: collected
+collected: venv
+	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: test-integration
 test-integration: test-tools ## Run the other tests of CI, with MySQL, MariaDB, a browser and both SDKs
@@ -80,64 +152,60 @@ test-oceanbase: venv ## Repeat the schema and delivery tests on seekdb, the sing
 test-tools: venv ## Download the programs that the slower tests need; as root, also install MariaDB and Chromium
 	@$(BIN)/python -m tests.fetch_tools
 
-.PHONY: venv
-venv: ## Create the development environment in .venv
-	@sh scripts/bootstrap.sh dev
+##@ Simulate faults and load
 
-.PHONY: venv-runtime
-venv-runtime:
-	@sh scripts/bootstrap.sh runtime
+.PHONY: chaos
+chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster/oceanbase SECONDS=60 SEED=7 BROKEN=no_fence)
+	@exec $(BIN)/python -m tests.simulations.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
+		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
-# macOS has fewer system calls than Linux, so one mypy run covers both.
-.PHONY: lint
-lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and the import rules
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/djlint templates --check --lint
-	$(BIN)/python scripts/check_spelling.py
-	$(BIN)/mypy --platform darwin
-	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 sdk/python/restante_agent
-	$(BIN)/deptry .
-	$(BIN)/lint-imports --no-logo
-	$(BIN)/python -m tests.architecture.check_test_imports
+.PHONY: model
+model: venv ## Compare random sequences of operations with a reference model (options: BACKEND=sqlite/mariadb/mysql/oceanbase SECONDS=60 SEED=7)
+	@exec $(BIN)/python -m tests.simulations.model.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
+		$(if $(SEED),--seed $(SEED))
 
-.PHONY: format
-format: venv ## Format the code and templates, and apply safe lint fixes
-	$(BIN)/ruff check --fix-only .
-	$(BIN)/ruff format .
-	$(BIN)/djlint templates --reformat --quiet --warn
+.PHONY: stress
+stress: venv ## Run random concurrent writes and check the guarantees (options: BACKEND=mariadb/mysql/sqlite SECONDS=60 SEED=7)
+	@exec $(BIN)/python -m tests.simulations.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
+		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
-.PHONY: lint-js
-lint-js: $(JS_TOOLS) ## Check the JavaScript's format, lint and types with Biome and TypeScript; needs npm
-	$(JS_TOOLS)/.bin/biome ci --error-on-warnings
-	$(JS_TOOLS)/.bin/tsc --project scripts/javascript
+.PHONY: fuzz
+fuzz: venv ## Send hostile input to every endpoint (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
+	@exec $(BIN)/python -m tests.simulations.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
+		$(if $(SEED),--seed $(SEED))
 
-.PHONY: format-js
-format-js: $(JS_TOOLS) ## Format the JavaScript, and apply safe lint fixes; needs npm
-	$(JS_TOOLS)/.bin/biome check --write
+.PHONY: crash-test
+crash-test: venv ## Post 726 signed GitHub webhooks for offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)
+	@exec $(BIN)/python -m tests.end_to_end.acceptance.full crashes $(BACKEND)
 
-$(JS_TOOLS): scripts/javascript/package-lock.json
-	npm ci --prefix scripts/javascript --ignore-scripts --no-audit --no-fund
-	@touch $@
+.PHONY: acceptance
+acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL
+	@for backend in mariadb mysql; do \
+		$(BIN)/python -m tests.simulations.chaos.run $$backend --seconds 480 --only-crashes && \
+		$(BIN)/python -m tests.end_to_end.acceptance.full crashes $$backend || exit 1; done
+	@for backend in postgresql mariadb mysql; do \
+		$(BIN)/python -m tests.end_to_end.acceptance.full outbox $$backend || exit 1; done
+	@exec $(BIN)/python -m pytest --full tests/end_to_end/browser
 
-.PHONY: ci
-ci: venv ## Run CI's checks on this machine: lint, lint-js, test and test-integration
-	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint lint-js collected test-tools
-	@$(MAKE) --no-print-directory test
-	@$(MAKE) --no-print-directory test-integration
+.PHONY: drill
+drill: venv ## Rehearse a schema upgrade, a rolling restart and a restore from backup (options: BACKEND=mariadb/mysql SEED=7)
+	@$(BIN)/python -m tests.simulations.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))
+	@exec $(BIN)/python -m tests.simulations.chaos.restoring $(or $(BACKEND),mariadb)
 
-# Compile the tests once, while mypy runs, instead of in each pytest worker.
-.PHONY: collected
-collected: venv
-	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
+.PHONY: herd
+herd: venv ## Restart the server while 10,000 agents are connected (options: BACKEND=mariadb/mysql AGENTS=10000 SEED=7)
+	@exec $(BIN)/python -m tests.simulations.chaos.herd $(or $(BACKEND),mariadb) --agents $(or $(AGENTS),10000) \
+		$(if $(SEED),--seed $(SEED))
+
+.PHONY: soak
+soak: venv ## Use every feature for an hour, and check that nothing keeps growing (options: BACKEND=mariadb/mysql/sqlite SECONDS=3600)
+	@exec $(BIN)/python -m tests.simulations.soak.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),3600)
 
 .PHONY: bench
 bench: venv ## Run the benchmarks, in a little over two hours
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
-.PHONY: size
-size: venv-runtime ## Count the lines of code, imports and docstrings in the server and the SDKs
-	@$(BIN)/python scripts/size.py
+##@ Release
 
 .PHONY: lock
 lock: ## Regenerate the two lock files
@@ -156,63 +224,6 @@ dist-test: venv ## Check the packages in dist/, and run each one in a clean envi
 	@exec $(BIN)/python -m pytest --artifacts=dist --backends sqlite -n0 tests/end_to_end/packaging/test_artifacts.py \
 		tests/end_to_end/packaging/test_wheels.py::test_wheels_work_with_the_newest_allowed_dependencies $(PYTEST_ARGS)
 
-.PHONY: demo
-demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)
-	@exec $(BIN)/python -m tests.end_to_end.acceptance.full demo $(BACKEND)
-
-.PHONY: acceptance
-acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL
-	@for backend in mariadb mysql; do \
-		$(BIN)/python -m tests.simulations.chaos.run $$backend --seconds 480 --only-crashes && \
-		$(BIN)/python -m tests.end_to_end.acceptance.full demo $$backend || exit 1; done
-	@for backend in postgresql mariadb mysql; do \
-		$(BIN)/python -m tests.end_to_end.acceptance.full outbox $$backend || exit 1; done
-	@exec $(BIN)/python -m pytest --full tests/end_to_end/browser
-
-.PHONY: chaos
-chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster/oceanbase SECONDS=60 SEED=7 BROKEN=no_fence)
-	@exec $(BIN)/python -m tests.simulations.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
-		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
-
-.PHONY: soak
-soak: venv ## Use every feature for an hour, and check that nothing keeps growing (options: BACKEND=mariadb/mysql/sqlite SECONDS=3600)
-	@exec $(BIN)/python -m tests.simulations.soak.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),3600)
-
-.PHONY: stress
-stress: venv ## Run random concurrent writes and check the guarantees (options: BACKEND=mariadb/mysql/sqlite SECONDS=60 SEED=7)
-	@exec $(BIN)/python -m tests.simulations.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
-		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
-
-.PHONY: model
-model: venv ## Compare random sequences of operations with a reference model (options: BACKEND=sqlite/mariadb/mysql/oceanbase SECONDS=60 SEED=7)
-	@exec $(BIN)/python -m tests.simulations.model.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
-		$(if $(SEED),--seed $(SEED))
-
-.PHONY: drill
-drill: venv ## Rehearse a schema upgrade, a rolling restart and a restore from backup (options: BACKEND=mariadb/mysql SEED=7)
-	@$(BIN)/python -m tests.simulations.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))
-	@exec $(BIN)/python -m tests.simulations.chaos.restoring $(or $(BACKEND),mariadb)
-
-.PHONY: herd
-herd: venv ## Restart the server while 10,000 agents are connected (options: BACKEND=mariadb/mysql AGENTS=10000 SEED=7)
-	@exec $(BIN)/python -m tests.simulations.chaos.herd $(or $(BACKEND),mariadb) --agents $(or $(AGENTS),10000) \
-		$(if $(SEED),--seed $(SEED))
-
-.PHONY: fuzz
-fuzz: venv ## Send hostile input to every endpoint (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
-	@exec $(BIN)/python -m tests.simulations.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
-		$(if $(SEED),--seed $(SEED))
-
 .PHONY: image-test
 image-test: venv ## Build the container image, and run it and the Compose file in a private Docker engine (as root)
 	@exec $(BIN)/python -m tests.end_to_end.image.run
-
-.PHONY: screenshots
-screenshots: venv ## Save a screenshot of every console page in screenshots/, and update the README's pictures
-	@$(BIN)/python -m tests.end_to_end.browser.readme_images
-	@exec $(BIN)/python -m tests.end_to_end.browser.screenshots
-
-.PHONY: clean
-clean: ## Delete .venv and the caches, but keep the data in instance/
-	rm -rf .venv $(JS_TOOLS) .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage dist htmlcov
-	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,4 +1,4 @@
-"""Run a full-size acceptance scenario: `python -m tests.end_to_end.acceptance.full demo mariadb`."""
+"""Run a full-size acceptance scenario: `python -m tests.end_to_end.acceptance.full crashes mariadb`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.databases import postgres
 from tests.support.programs.unavailable import Unavailable
 
 
-def demo(backend: str, *, seed: int, folder: Path) -> None:
+def crashes(backend: str, *, seed: int, folder: Path) -> None:
     """Post all of GitHub's example webhooks to a source whose agents are offline."""
     texts = bodies()
     with system(backend, folder, seed=seed) as one:
@@ -40,7 +40,7 @@ def outbox(backend: str, *, seed: int, folder: Path) -> None:
 
 
 ACCEPTANCES: dict[str, Callable[..., None]] = {
-    "demo": demo,
+    "crashes": crashes,
     "outbox": outbox,
 }
 
@@ -60,7 +60,7 @@ def main() -> None:
         "name",
         choices=sorted(ACCEPTANCES),
         help=(
-            "demo: post signed GitHub webhooks for offline agents. "
+            "crashes: post signed GitHub webhooks for offline agents. "
             "outbox: relay 10,000 transactions from an outbox table. "
             "Each scenario kills processes while it runs."
         ),
@@ -78,7 +78,7 @@ def main() -> None:
         try:
             run(args.name, args.backend or "mariadb")
         except Unavailable as error:
-            if args.backend or args.name != "demo" or isinstance(error, BodiesUnavailable):
+            if args.backend or args.name != "crashes" or isinstance(error, BodiesUnavailable):
                 raise
             say(f"Using SQLite, because MariaDB is unavailable. {error}")
             run(args.name, "sqlite")

@@ -23,7 +23,7 @@ EVERY = 32
 
 @pytest.fixture(scope="module")
 def real_bodies() -> list[Body]:
-    """Return a sample of the bodies. `make demo` uses all of them."""
+    """Return a sample of the bodies. `make crash-test` uses all of them."""
     try:
         return bodies()[::EVERY]
     except Unavailable as error:

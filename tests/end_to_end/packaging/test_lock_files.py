@@ -73,6 +73,7 @@ def test_set_up_needs_nothing_but_python() -> None:
 def test_make_alone_lists_every_target() -> None:
     listed = subprocess.run(["make"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     targets = re.findall(r"^\.PHONY: (\S+)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    steps = {"venv-runtime", "collected"}  # parts of others, of no use by themselves
-    assert {"serve", "test", "ci"} <= set(targets)
+    steps = {"venv-runtime", "collected", "help"}  # parts of others, of no use by themselves
+    assert re.findall(r"^  make (\S+)", listed, re.MULTILINE)[:3] == ["serve", "test", "lint"]
+    assert "ci" in targets
     assert not [target for target in set(targets) - steps if f"make {target} " not in listed]
