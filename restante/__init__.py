@@ -14,7 +14,7 @@ The packages form five layers. A package never imports from a layer above its ow
 Features do not import each other. `sources` receives webhooks, and `callbacks` sends them.
 `notifications` wakes waiting agents, and `member_notifications` sends messages to people. The single
 modules, such as `lifecycle` (the state machine of events) and `errors`, belong to the foundation.
-The import rules in pyproject.toml enforce these layers.
+The import rules in `.importlinter` enforce these layers.
 """
 
 from typing import TYPE_CHECKING

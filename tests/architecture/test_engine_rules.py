@@ -1,4 +1,4 @@
-"""Rules for server code. Import rules are in pyproject.toml (import-linter)."""
+"""Rules for server code. Import rules are in `.importlinter`."""
 
 from __future__ import annotations
 
