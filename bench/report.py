@@ -190,7 +190,7 @@ def format_jobs(results: Result) -> str:
 
 def format_parallel_job(jobs: Result) -> str:
     """Format the rate of steps in one job that starts them all at once."""
-    rows = [[row["system"], _format_rate(row)] for row in jobs.get("parallel_rows", ())]
+    rows = [[row["system"], _format_rate(row)] for row in jobs["parallel_rows"]]
     table = _format_table(["System", "Parallel steps per second"], rows)
     return _join_blocks(table, _format_notes(jobs["notes"]))
 
