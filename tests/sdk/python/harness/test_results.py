@@ -33,7 +33,6 @@ from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.blueprints.console.support.html import parse
-from tests.docs.pages import blocks
 from tests.sdk.python.command_line import COMMAND
 from tests.sdk.python.harness.approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
@@ -340,7 +339,6 @@ def test_recipe_posts_a_hostile_result_as_text(
 ) -> None:
     for program in ("jq", "curl"):
         skip_if_unavailable(partial(run, [program, "--version"], failing=f"It needs {program}"))
-    (recipe,) = (b for b in blocks(ROOT / "docs/how-to/run-a-listener.md") if service in b.heading)
     (url, received), delivery = receiver, claim(station)
     monkeypatch.chdir(station.folder)
     environ = {
@@ -350,7 +348,7 @@ def test_recipe_posts_a_hostile_result_as_text(
         "NTFY_TOKEN": "t",
     }
     command = ResultCommand(
-        ["sh", "-c", recipe.text],
+        ["sh", str(ROOT / f"examples/post_to_{service.lower()}.sh")],
         environ,
         0,
         600,
@@ -379,11 +377,10 @@ def test_ntfy_recipe_sends_the_start_of_a_long_result(tmp_path: Path) -> None:
             "NTFY_URL": ntfy.url,
             "NTFY_TOKEN": token,
         }
-        argv = ["sh", "-c", recipe.text]
+        argv = ["sh", str(ROOT / "examples/post_to_ntfy.sh")]
         return subprocess.run(argv, env=environ, capture_output=True, text=True, check=False)
 
     skip_if_unavailable(partial(run, ["jq", "--version"], failing="looking for jq"))
-    (recipe,) = (b for b in blocks(ROOT / "docs/how-to/run-a-listener.md") if "ntfy" in b.heading)
     with run_ntfy(tmp_path) as ntfy:
         for text in (LONG, "a" * 5000, "a" + "🙂" * 2000):
             assert send(text, ntfy.token).returncode == 0
