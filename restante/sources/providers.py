@@ -253,6 +253,8 @@ PROVIDERS = {
         titles=("/msg",),
         ordering_keys=("monitor:{/monitor/id}",),
         type_names={"0": "down", "1": "up", "2": "pending", "3": "maintenance", "": "notice"},
+        # The body names no installation, and each one numbers its monitors from 1.
+        sender_from=("/monitor/name", "/monitor/url", "/monitor/hostname"),
         firing_types=("down",),
         repeats_bodies=True,
     ),

@@ -101,3 +101,15 @@ def test_alert_supersedes_only_those_of_its_own_sender(
         post_delivery(sender, alert | changes | {"title": number}, {"Authorization": "{token}"})
     events = alice.get("A/inbox").json["events"]
     assert [event["status"] for event in events] == ["pending", "cancelled", "pending"]
+
+
+@pytest.mark.parametrize("field", ["name", "url", "hostname"])
+def test_uptime_kuma_alert_keeps_another_monitor_with_the_same_number(
+    world: World, alice: Caller, field: str
+) -> None:
+    sender = create_sender(world, "uptime_kuma")
+    for number, value in enumerate(("shop", "blog", "blog")):
+        alert = {"monitor": {"id": 1, field: value}, "heartbeat": {"status": 0, "time": number}}
+        post_delivery(sender, alert, {"Authorization": "{token}"})
+    events = alice.get("A/inbox").json["events"]
+    assert [event["status"] for event in events] == ["pending", "cancelled", "pending"]
