@@ -44,7 +44,9 @@ def list_questions(person: InvitedMember) -> set[str]:
 
 def accept(person: InvitedMember) -> None:
     (path,) = list_questions(person)
-    person.post(path, csrf=person.page.all("input", name="csrf")[0].attributes["value"], decision="accept")
+    person.post(
+        path, csrf=person.page.all("input", name="csrf")[0].attributes["value"], decision="accept"
+    )
 
 
 def test_withdrawn_approval_is_asked_again_and_keeps_earlier_steps(
