@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import click
 
+from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
 from restante_agent._internal.logs import print_text
 from restante_agent.cli.claim import list_held, print_claimed
 from restante_agent.cli.leases import (
@@ -141,6 +143,12 @@ def ask(
     the question ends without a result, or if --require-person is set and no person answered.
     """
     if event is not None:
+        if event.partition(":")[0] == os.environ.get(EVENT_ID_VARIABLE):
+            raise click.UsageError(
+                "Nothing was asked, because a command of `listen` would go on without the answer."
+                " Remove --event to wait for the answer, and check its decision. To have a person"
+                " approve the command's result, use `listen --confirm`."
+            )
         lease = parse_lease(event, generation)
         seconds = EVENT_TIMEOUT_SECONDS if timeout is None else timeout
         _ask_about_event(connection, lease, _build_question(question), seconds)

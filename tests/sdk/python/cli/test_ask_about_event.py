@@ -225,3 +225,18 @@ def test_tail_shows_that_an_event_awaits_an_answer(shell: ShellAgent) -> None:
         "ask", "--to", "approvals", "--event", lease, "--require-person", "--timeout", "0", "?"
     )
     assert "awaiting answer" in shell.run("tail", "--open").stdout
+
+
+def test_listeners_command_cannot_end_its_own_lease_with_a_question(
+    shell: ShellAgent, approvals: Caller
+) -> None:
+    # The command would go on without the answer, and the listener would keep its result.
+    event_id = shell.publish(max_attempts=1)
+    lease = "$RESTANTE_EVENT_ID:$RESTANTE_CLAIM_GENERATION"
+    command = f"restante-agent ask --to approvals --event {lease} --timeout 0 Delete"
+    output = shell.run_line(
+        f"restante-agent listen --until-empty --no-stream --pass-credentials --exec '{command}'"
+    )
+    assert list_questions(approvals) == []
+    assert "Remove --event" in output
+    assert shell.read(event_id)["status"] == "quarantined"
