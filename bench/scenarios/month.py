@@ -8,6 +8,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
+from pathlib import Path
 
 from bench import report
 from bench.harness import month_costs
@@ -16,6 +17,7 @@ from bench.harness.month import write_month
 from bench.harness.month_costs import PLAIN_POLL, SETTINGS, Costs, Installation
 from bench.harness.month_search import search_in_browser
 from bench.harness.scenario import Context, Outcome, Result, Target
+from restante.operations import epochs
 from tests.support.serving import RestanteCommand
 from tests.support.world import open_world
 
@@ -91,7 +93,10 @@ def _copy(source: Installation, backend: Backend) -> tuple[Installation, Costs]:
     url = backend.create_database(f"month_{source.month.events}")
     target = Installation(backend, url, source.folder, source.month)
     target.run("db", "upgrade")
-    return target, {"`db copy`": target.measure_once(lambda: source.run("db", "copy", "--to", url))}
+    seconds = target.measure_once(lambda: source.run("db", "copy", "--to", url))
+    # The source is measured too, so its server must still start.
+    epochs.forget_move(Path(source.settings["RESTANTE_INSTANCE"]), source.url)
+    return target, {"`db copy`": seconds}
 
 
 def _round(costs: Costs) -> Costs:

@@ -5,6 +5,9 @@ database, called an epoch, has an id and a checkpoint that only grows. `serve` s
 `seen-*.json` in the instance folder, and refuses to start on an older database until `restante db
 restored` has begun a new epoch. Running servers notice lost commits themselves: see
 `storage.mysql.lost_commits`.
+
+The source of `restante db copy` falls behind in the same way once its copy is served. The command
+records the move in `moved-*.json`, and `serve` refuses the source until it has a new epoch.
 """
 
 from __future__ import annotations
@@ -28,6 +31,10 @@ from restante.storage.url import parse_database_url
 
 class DatabaseOlderThanSeen(RestanteError):
     """The database went back to an earlier state. A backup was probably restored."""
+
+
+class DatabaseMoved(DatabaseOlderThanSeen):
+    """The database was copied to another one, which continues its history."""
 
 
 COPYING = "copying:"
@@ -108,7 +115,11 @@ def current(session: Session) -> Epoch:
 
 
 def check_seen(folder: Path, database_url: str, present: Epoch) -> None:
-    """Raise DatabaseOlderThanSeen if this installation has served a later state of the database."""
+    """Raise DatabaseOlderThanSeen if this installation has served a later state of the database.
+
+    That includes the source of a finished copy, for which the error is DatabaseMoved.
+    """
+    _check_not_moved(folder, database_url, present)
     file = _seen_file(folder, database_url)
     if file.exists() and present.is_before(_load_seen(file)):
         raise DatabaseOlderThanSeen(
@@ -130,14 +141,48 @@ def save_seen(folder: Path, database_url: str, present: Epoch) -> None:
     write_private(file, json.dumps(asdict(present)) + "\n")
 
 
+def record_move(folder: Path, source_url: str, target_url: str, epoch_id: str) -> None:
+    """Record that an epoch continues in the target database, so that only that one is served."""
+    forget_move(folder, target_url)
+    move = {"epoch_id": epoch_id, "target": parse_database_url(target_url).display_url}
+    write_private(_moved_file(folder, source_url), json.dumps(move) + "\n")
+
+
+def forget_move(folder: Path, database_url: str) -> None:
+    """Allow a database to be served although it was the source of a copy."""
+    _moved_file(folder, database_url).unlink(missing_ok=True)
+
+
+def _check_not_moved(folder: Path, database_url: str, present: Epoch) -> None:
+    file = _moved_file(folder, database_url)
+    if not file.exists():
+        return
+    move = json.loads(file.read_text())
+    if move["epoch_id"] == present.id:
+        raise DatabaseMoved(
+            f"This database was copied to {move['target']}, so a server on it could repeat "
+            "finished events and miss newer ones. Set RESTANTE_DATABASE_URL to the copy. To return "
+            "to this database and lose the later changes, run `restante db restored`. If no server "
+            f"has used the copy, delete {file} instead."
+        )
+
+
 def _load_seen(file: Path) -> Epoch:
     return Epoch(**json.loads(file.read_text()))
 
 
 def _seen_file(folder: Path, database_url: str) -> Path:
-    """Return the path of a database's state file. Its name does not reveal the password."""
+    return folder / f"seen-{_hash_database(database_url)}.json"
+
+
+def _moved_file(folder: Path, database_url: str) -> Path:
+    return folder / f"moved-{_hash_database(database_url)}.json"
+
+
+def _hash_database(database_url: str) -> str:
+    """Return a database's part of a file name, which does not reveal the password."""
     name = parse_database_url(database_url).identity
-    return folder / f"seen-{hashlib.sha256(name.encode()).hexdigest()[:16]}.json"
+    return hashlib.sha256(name.encode()).hexdigest()[:16]
 
 
 RESTORE_LOG_FILE = "restores.json"

@@ -215,7 +215,8 @@ def db_copy(url: str) -> None:
 
     Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
     first. The copy keeps all IDs and counters, and does not change the source database. If the
-    copy is interrupted, run the command again to resume it.
+    copy is interrupted, run the command again to resume it. Afterwards, a server with this instance
+    folder refuses to start on the source.
     """
     settings = load_settings()
     require_database(settings)
@@ -225,6 +226,7 @@ def db_copy(url: str) -> None:
             "The source and the target are the same database. Pass a different URL to --to."
         )
     check_installed_key(settings)
+    instance_dir.require_writable(settings.instance)
     with (
         open_idle_database(settings, "source") as source,
         open_idle_database(target_settings, "target") as target,
@@ -246,6 +248,12 @@ def db_copy(url: str) -> None:
             )
         chains = _require_intact_audit_log(target, progress)
         target.run(lambda session: copy.finish(session, epoch))
+        epochs.record_move(
+            settings.instance,
+            settings.database_url,
+            target_settings.database_url,
+            epoch["epoch_id"],
+        )
         target.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_COPIED))
     result = {
         "epoch_id": epoch["epoch_id"],

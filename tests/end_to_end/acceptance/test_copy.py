@@ -15,6 +15,7 @@ from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.support.deployment import Deployment
+from tests.support.ports import free_port
 from tests.support.serving import RestanteCommand, Serve
 
 pytestmark = pytest.mark.version_matrix(
@@ -132,3 +133,35 @@ def test_commands_reject_incomplete_copy(tmp_path: Path) -> None:
         assert "an unfinished copy" in result.stderr
         assert "Traceback" not in result.stderr
     assert "an unfinished copy" in command.run("doctor").stdout
+
+
+def test_server_refuses_the_source_of_a_finished_copy(serve: Serve, tmp_path: Path) -> None:
+    """An operator forgets to change RESTANTE_DATABASE_URL, and later returns on purpose."""
+    urls = [f"sqlite:///{tmp_path / name}" for name in ("a.db", "b.db")]
+    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
+    old, new = (RestanteCommand(url, settings=settings) for url in urls)
+    old.upgrade()
+    new.upgrade()
+    old.text("db", "copy", "--to", urls[1])
+    assert "was copied to" in old.run("doctor").stdout
+    refused = old.run("serve", "--port", str(free_port()))
+    assert refused.returncode == 1
+    assert f"was copied to {urls[1]}" in refused.stderr
+    serve(urls[1], settings=settings).stop()
+
+    old.text("db", "restored")
+    serve(urls[0], settings=settings).stop()
+
+
+def test_database_that_is_copied_back_can_be_served(serve: Serve, tmp_path: Path) -> None:
+    urls = [f"sqlite:///{tmp_path / name}" for name in ("a.db", "b.db")]
+    settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
+    old, new = (RestanteCommand(url, settings=settings) for url in urls)
+    old.upgrade()
+    new.upgrade()
+    old.text("db", "copy", "--to", urls[1])
+    for file in tmp_path.glob("a.db*"):
+        file.unlink()
+    old.upgrade()
+    new.text("db", "copy", "--to", urls[0])
+    serve(urls[0], settings=settings).stop()
