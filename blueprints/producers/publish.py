@@ -407,8 +407,7 @@ def publish_events(call: ApiRequest, body: PublishBody) -> ApiResponse[PublishRe
     summary="List receipts",
     description="Returns the receipts of the events that you published, oldest first. Filter by "
     "either `correlation_id` or `recipient`. With the `tenant:events:read` scope, the list "
-    "includes the events of all senders. Archived events appear only when you filter by "
-    "`correlation_id`.",
+    "includes the events of all senders. Scheduled and archived events are included.",
     response_examples={"basic": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
 )
 def list_receipts(
