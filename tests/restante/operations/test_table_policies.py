@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 
 import pytest
@@ -22,6 +21,49 @@ from tests.support.paths import ROOT
 pytestmark = pytest.mark.quick
 
 REFERENCE = ROOT / "docs" / "reference" / "data-retention.md"
+TABLES_BY_ROW = {
+    "Events in an inbox": "agent_inbox event_content event_step queue_entry blocked_event supersede_key",
+    "Payloads": "kept_payload",
+    "Delayed events and timers": "scheduled_event lease_entry timer_entry",
+    "Archived events": "archived_event",
+    "Errors": "event_failure event_run event_history lease_lapse event_correlation event_copy",
+    "Who answered": "answer",
+    "Bulk jobs": "bulk_job bulk_job_item",
+    "Assignments": "assignment assignment_event assignment_routing",
+    "Sticky keys of assignments": "assignment_sticky",
+    "Agent memory": "memory_entry",
+    "Room posts": "room_post",
+    "Rooms": "room",
+    "A2A tasks": "a2a_task a2a_entry a2a_message",
+    "Callback delivery attempts": "callback_attempt callback",
+    "Idempotency keys": "idempotency_key publication_key",
+    "Response excerpts of failed": "callback_response",
+    "An outbox relay's last": "relay_report",
+    "Claim IDs": "claim_record",
+    "Unsent forms": (
+        "used_challenge oidc_transaction form_draft subscribe_ticket "
+        "used_assertion revoked_token signature_nonce"
+    ),
+    "Sessions": "member_session sign_in_link device_authorization authorization_code refresh_token",
+    "OAuth clients": "oauth_client",
+    "Device and browser logins": "refresh_family",
+    "Credentials": "credential",
+    "Replaced secrets and server": "callback_secret source_secret server_key",
+    "Counters for rate limits": "failed_attempt callback_challenge callback_host",
+    "Notifications and the records": "notification open_stream node",
+    "The last commit": "commit_mark",
+    "Metric samples": "sample",
+    "The console's charts": "tenant_history inbox_history",
+    "The audit log": "audit_entry audit_chain",
+    "Configuration": "tenant project granted_scope answerer member_channel member passkey schedule source",
+    "Agents and services": "principal",
+    "The hash and counters": "ordering_key",
+    "Current state": (
+        "inbox inbox_outage inbox_progress arrival_mark presence agent_refusal "
+        "agent_memory room_member source_count database_epoch"
+    ),
+}
+"""The first words of each row in the reference, and the tables whose data that row describes."""
 COUNTS = select(*(select(func.count()).select_from(t).scalar_subquery() for t in POLICIES))
 
 
@@ -37,8 +79,13 @@ def test_every_table_has_a_job_that_prunes_it_or_a_reason() -> None:
 
 
 def test_every_table_is_in_the_reference() -> None:
-    listed = set(re.findall(r"`(\w+)`", REFERENCE.read_text()))
-    assert {table.name.removeprefix("restante_") for table in POLICIES} - listed == set()
+    page = REFERENCE.read_text()
+    assert [row for row in TABLES_BY_ROW if f"\n| {row}" not in page] == []
+    listed = {table for tables in TABLES_BY_ROW.values() for table in tables.split()}
+    names = {table.name.removeprefix("restante_") for table in POLICIES}
+    assert names == listed, (
+        f"Describe each table in {REFERENCE.name}, and list it in TABLES_BY_ROW."
+    )
 
 
 def test_a_table_that_refers_to_a_tenants_data_has_an_owner() -> None:
