@@ -200,6 +200,8 @@ class Principal:
         slugs.sort(key=lambda slug: slug != self.default_project)
         scopes = [str(ProjectScope(slug, action)) for slug in slugs[:_MAX_SUGGESTED_SCOPES]]
         if tenant_scope is not None and self.kind is PrincipalKind.SERVICE:
+            if action is not ScopeAction.PUBLISH:  # A service can be granted no other action.
+                scopes.clear()
             scopes.append(tenant_scope.value)
         return ActionNotAllowed(action, *scopes)
 

@@ -144,6 +144,13 @@ def test_service_without_the_tenant_scope_gets_403_that_names_it(
     assert len(bob.get("rooms").json["rooms"]) == 1
 
 
+def test_service_that_may_not_read_rooms_is_told_a_scope_that_it_can_have(world: World) -> None:
+    shop = world.service("acme", "shop", verbs("main", "publish"))
+    response = shop.get("rooms")
+    assert (response.status_code, response.json["required_scope"]) == (403, "tenant:events:read")
+    assert "agent:main:read" not in response.json["detail"]
+
+
 def test_non_member_gets_404(world: World, alice: Caller, bob: Caller, carol: Caller) -> None:
     room = make_room(alice, bob)
     world.tenant("globex", "main")
