@@ -7,13 +7,14 @@ restored` has begun a new epoch. Running servers notice lost commits themselves:
 `storage.mysql.lost_commits`.
 
 The source of `restante db copy` falls behind in the same way once its copy is served. The command
-records the move in `moved-*.json`, and `serve` refuses the source until it has a new epoch.
+records the move in `moved-*.json`, and commands refuse the source until it has a new epoch.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import os
 import secrets
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
@@ -119,7 +120,7 @@ def check_seen(folder: Path, database_url: str, present: Epoch) -> None:
 
     That includes the source of a finished copy, for which the error is DatabaseMoved.
     """
-    _check_not_moved(folder, database_url, present)
+    check_not_moved(folder, database_url, present)
     file = _seen_file(folder, database_url)
     if file.exists() and present.is_before(_load_seen(file)):
         raise DatabaseOlderThanSeen(
@@ -153,17 +154,18 @@ def forget_move(folder: Path, database_url: str) -> None:
     _moved_file(folder, database_url).unlink(missing_ok=True)
 
 
-def _check_not_moved(folder: Path, database_url: str, present: Epoch) -> None:
+def check_not_moved(folder: Path, database_url: str, present: Epoch) -> None:
+    """Raise DatabaseMoved if the database's present epoch continues in a copy."""
     file = _moved_file(folder, database_url)
-    if not file.exists():
+    if not os.access(file, os.R_OK):  # A command can run without access to the instance folder.
         return
     move = json.loads(file.read_text())
     if move["epoch_id"] == present.id:
         raise DatabaseMoved(
-            f"This database was copied to {move['target']}, so a server on it could repeat "
-            "finished events and miss newer ones. Set RESTANTE_DATABASE_URL to the copy. To return "
-            "to this database and lose the later changes, run `restante db restored`. If no server "
-            f"has used the copy, delete {file} instead."
+            f"This database was copied to {move['target']}, so it lacks all later changes, "
+            "and a server could repeat finished events. Set RESTANTE_DATABASE_URL to the copy. To "
+            "return to this database and lose those changes, run `restante db restored`. If no "
+            f"server has used the copy, delete {file} instead."
         )
 
 

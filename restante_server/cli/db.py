@@ -215,8 +215,8 @@ def db_copy(url: str) -> None:
 
     Use this command to move from SQLite to MySQL or MariaDB. Stop all other Restante processes
     first. The copy keeps all IDs and counters, and does not change the source database. If the
-    copy is interrupted, run the command again to resume it. Afterwards, a server with this instance
-    folder refuses to start on the source.
+    copy is interrupted, run the command again to resume it. Afterwards, the server and the commands
+    with this instance folder refuse the source.
     """
     settings = load_settings()
     require_database(settings)

@@ -89,6 +89,7 @@ def open_database(settings: Settings | None = None) -> Iterator[Database]:
     """Open the configured database, check its schema and the secret key, and close it afterwards."""
     settings = settings or load_settings()
     with open_without_key(settings) as database:
+        _check_not_moved(settings, database)
         database.context = build_engine_context(unlock(settings, database))
         yield database
 
@@ -115,7 +116,12 @@ def check_installed_key(settings: Settings) -> Settings:
 def load_server_settings(settings: Settings) -> Settings:
     """Check the database for a process that keeps running, and return the settings to run with."""
     with open_without_key(settings) as database:
+        _check_not_moved(settings, database)
         return prepare_for_serving(settings, database)
+
+
+def _check_not_moved(settings: Settings, database: Database) -> None:
+    epochs.check_not_moved(settings.instance, settings.database_url, database.run(epochs.current))
 
 
 def prepare_for_serving(settings: Settings, database: Database) -> Settings:

@@ -33,14 +33,14 @@ def test_tutorial_works_on_a_server_that_requires_signatures(tmp_path: Path) -> 
 
 
 def test_job_that_renews_too_late_loses_its_lease_and_fails(tmp_path: Path) -> None:
-    page_blocks = prepare_job(tmp_path, "  sleep 1\n", "  sleep 6\n")
+    page_blocks = prepare_job(tmp_path, "  sleep 1\n", "  sleep 11\n")
     run = expect('sh job.sh || echo "Failed."', '/problems/stale-claim"…\nFailed.')
     with serve_production(tmp_path) as checkout:
         follow(checkout, [*page_blocks, *run])
 
 
 def test_job_reports_failed_work(tmp_path: Path) -> None:
-    page_blocks = prepare_job(tmp_path, "sleep 8 &", "false &")
+    page_blocks = prepare_job(tmp_path, "sleep 15 &", "false &")
     read = "sh restante.sh events/$EVENT_ID | jq -c '[.status, .attempts, .last_error.code]'"
     with serve_production(tmp_path) as checkout:
         follow(checkout, [*page_blocks, *expect(f"sh job.sh\n{read}", '["pending",1,"failed"]')])

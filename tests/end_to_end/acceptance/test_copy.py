@@ -135,7 +135,7 @@ def test_commands_reject_incomplete_copy(tmp_path: Path) -> None:
     assert "an unfinished copy" in command.run("doctor").stdout
 
 
-def test_server_refuses_the_source_of_a_finished_copy(serve: Serve, tmp_path: Path) -> None:
+def test_commands_refuse_the_source_of_a_finished_copy(serve: Serve, tmp_path: Path) -> None:
     """An operator forgets to change RESTANTE_DATABASE_URL, and later returns on purpose."""
     urls = [f"sqlite:///{tmp_path / name}" for name in ("a.db", "b.db")]
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
@@ -144,9 +144,10 @@ def test_server_refuses_the_source_of_a_finished_copy(serve: Serve, tmp_path: Pa
     new.upgrade()
     old.text("db", "copy", "--to", urls[1])
     assert "was copied to" in old.run("doctor").stdout
-    refused = old.run("serve", "--port", str(free_port()))
-    assert refused.returncode == 1
-    assert f"was copied to {urls[1]}" in refused.stderr
+    for words in (("serve", "--port", str(free_port())), ("tenant", "create", "acme")):
+        refused = old.run(*words)
+        assert refused.returncode == 1
+        assert f"was copied to {urls[1]}" in refused.stderr
     serve(urls[1], settings=settings).stop()
 
     old.text("db", "restored")
