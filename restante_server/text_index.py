@@ -16,7 +16,8 @@ _TITLE_WEIGHT, _HEADING_WEIGHT = 4, 8
 class TextIndex:
     """Documents with a title, a heading and a text. They are numbered from 0, in the given order.
 
-    A search compares the stems of English words, so "retries" finds "retry".
+    A search compares the stems of English words, so "retries" finds "retry". A phrase that ends
+    with `*` also finds the words that start with it.
     """
 
     def __init__(self, documents: Iterable[tuple[str, str, str]]) -> None:
@@ -29,11 +30,11 @@ class TextIndex:
             ((number, *document) for number, document in enumerate(documents)),
         )
 
-    def score(self, phrases: Sequence[str]) -> dict[int, float]:
-        """Return the BM25 score of each document that has any of the phrases. Higher is better."""
+    def score(self, phrase: str) -> dict[int, float]:
+        """Return the BM25 score of each document that has the phrase. Higher is better."""
         rows = self._database.execute(
             "SELECT rowid, -bm25(document, ?, ?) FROM document WHERE document MATCH ?",
-            (_TITLE_WEIGHT, _HEADING_WEIGHT, _match_any(phrases)),
+            (_TITLE_WEIGHT, _HEADING_WEIGHT, _quote(phrase)),
         )
         return dict(rows)
 
@@ -42,12 +43,13 @@ class TextIndex:
         (excerpt,) = self._database.execute(
             "SELECT snippet(document, 2, ?, ?, ' … ', ?) FROM document"
             " WHERE document MATCH ? AND rowid = ?",
-            (_MATCH_START, _MATCH_END, _EXCERPT_WORDS, _match_any(phrases), number),
+            (_MATCH_START, _MATCH_END, _EXCERPT_WORDS, " OR ".join(map(_quote, phrases)), number),
         ).fetchone()
         marked = escape(excerpt).replace(_MATCH_START, Markup("<mark>"))
         return marked.replace(_MATCH_END, Markup("</mark>"))
 
 
-def _match_any(phrases: Sequence[str]) -> str:
-    """Return an FTS5 query. The quotes keep a user's text from being read as an operator."""
-    return " OR ".join('"{}"'.format(phrase.replace('"', '""')) for phrase in phrases)
+def _quote(phrase: str) -> str:
+    """Return a phrase as an FTS5 query. The quotes keep a user's text from being an operator."""
+    text = phrase.removesuffix("*").replace('"', '""')
+    return f'"{text}"*' if phrase.endswith("*") else f'"{text}"'

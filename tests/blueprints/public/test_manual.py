@@ -151,6 +151,14 @@ def test_search_deduplicates_and_limits_words() -> None:
     assert search(f"{most} lease") == []
 
 
+@pytest.mark.parametrize(
+    ("query", "page"),
+    [("postgres", "how-to/publish-with-an-outbox"), ("add a teammate", "how-to/set-up-sign-in")],
+)
+def test_search_finds_longer_words_and_synonyms(query: str, page: str) -> None:
+    assert page in list_pages(query)[:3]
+
+
 def test_search_lists_each_page_once() -> None:
     pages = list_pages("event")
     assert len(set(pages)) == len(pages) == MAX_RESULTS
@@ -218,3 +226,34 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
 )
 def test_terms_from_other_queues_find_the_right_page(term: str, page: str) -> None:
     assert page in list_pages(term)[:5]
+
+
+@pytest.mark.parametrize(
+    ("question", "answer"),
+    [
+        ("How do I deploy while jobs wait?", "reference/jobs#deploy-while-jobs-wait"),
+        ("How do I withdraw an approval?", "how-to/ask-a-person#withdraw-an-approval"),
+        (
+            "How do I keep message history across tickets?",
+            "how-to/use-an-agent-framework#keep-message-history-across-tickets",
+        ),
+        (
+            "How do I use the Claude Agent SDK?",
+            "how-to/use-an-agent-framework#use-the-claude-agent-sdk",
+        ),
+        (
+            "What if the reviewer is on holiday?",
+            "how-to/ask-a-person#cover-for-a-reviewer-on-holiday",
+        ),
+        (
+            "How do I change an approval's deadline?",
+            "how-to/ask-a-person#change-an-approvals-deadline",
+        ),
+        ("How do I erase a customer?", "how-to/erase-data#erase-a-customer"),
+        ("What did a customer's job cost?", "how-to/monitor#see-what-one-job-or-customer-cost"),
+        ("How do I rerun a job?", "how-to/find-an-event#rerun-a-job"),
+        ("How do I turn off signing?", "reference/http-api#turn-off-request-signing"),
+    ],
+)
+def test_question_finds_the_section_that_answers_it(question: str, answer: str) -> None:
+    assert answer in [f"{each.page.name}#{each.section.anchor}" for each in search(question)[:3]]
