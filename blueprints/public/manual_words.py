@@ -2,7 +2,7 @@
 
 _FILLER_TEXT = """
     a about already also an and any anything are at be been between but by can could did do does
-    doesn don for from get gets got happen happens has have how i if in into is isn it its just let
+    don for from get gets got happen happens has have how i if in into is it its just let
     make me my need of on or our s should so some someone something t that the their them there they
     thing things this to us want was way we what when where which who why will with would you
 """
@@ -28,10 +28,10 @@ SYNONYMS = (
     ("db", "database"),
     ("later postpone defer future", "delay"),
     ("remove purge wipe delete forget", "erase delete"),
-    ("production host vps", "deploy"),
+    ("production host", "deploy"),
     ("twice double deduplicate duplicate", "duplicate idempotent"),
     ("message task", "event"),
-    ("deadline ttl timeout", "expire timeout"),
+    ("deadline timeout", "expire timeout"),
     ("failure error exception broken throw", "fail"),
     ("locate look", "find search"),
     ("ssl certificate", "https tls"),
@@ -50,9 +50,10 @@ SYNONYMS = (
     ("suspend temporarily stop", "pause disable"),
     ("human", "person"),
     ("send enqueue submit", "publish"),
-    ("dlq deadletter", "quarantine"),
+    ("dlq", "quarantine"),
     ("hide mask sensitive", "redact"),
     ("requeue", "redrive"),
+    ("urgent important", "priority"),
     ("replay again", "rerun resend"),
     ("reply output outcome", "result"),
     ("keep kept retain old cleanup", "retention"),
@@ -62,7 +63,7 @@ SYNONYMS = (
     ("recurring periodic daily hourly weekly nightly morning night", "schedule cron"),
     ("permission restrict rights allow", "scope role"),
     ("config configuration", "settings"),
-    ("sso okta saml", "sign-on oidc"),
+    ("sso okta", "sign-on oidc"),
     ("hung hanging stalled frozen", "stuck"),
     ("organization workspace company", "tenant"),
     ("update version", "upgrade"),
