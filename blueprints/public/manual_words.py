@@ -39,7 +39,7 @@ SYNONYMS = (
     ("js node typescript", "javascript"),
     ("k8s helm", "kubernetes"),
     ("stolen compromised exposed", "leaked"),
-    ("maximum max big large", "limit size"),
+    ("maximum max big biggest large largest", "limit size"),
     ("forgot locked", "lost recover"),
     ("computer", "machine"),
     ("remember state", "memory"),
