@@ -50,7 +50,9 @@ def test_documented_commands_create_unique_names() -> None:
         found
         for page in PAGES
         for block in blocks(page)
-        for found in MADE.findall(block.text.replace("\\\n", " "))
+        for line in block.text.replace("\\\n", " ").splitlines()
+        if "--if-missing" not in line  # That option accepts a name that exists.
+        for found in MADE.findall(line)
     ]
     assert len(made) > 10
     assert len(made) == len(set(made)), "who follows one page and then another is refused"
