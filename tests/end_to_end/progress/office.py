@@ -261,11 +261,12 @@ class Office:
         entries = [
             (at, *rest) for at, id_, *rest in read_entries(event.log) if id_ == event.event_id
         ]
-        entries += [
-            (row.saved_at.replace(tzinfo=UTC).timestamp(), "saved", row.name)
-            for row in self.load_rows(event)
-            if row.question_id is None and row.generation != KEPT_GENERATION
-        ]
+        first_effects = {name: at for at, kind, name in reversed(entries) if kind == "effect"}
+        for row in self.load_rows(event):
+            if row.question_id is None and row.generation != KEPT_GENERATION:
+                # A busy OceanBase can date a save milliseconds before the result existed.
+                saved_at = row.saved_at.replace(tzinfo=UTC).timestamp()
+                entries.append((max(saved_at, first_effects.get(row.name, 0)), "saved", row.name))
         return sorted(entries, key=lambda entry: entry[0])
 
     def _answer(self, event: Event, question_id: bytes, name: str) -> None:
