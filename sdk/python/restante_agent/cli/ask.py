@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -54,6 +55,7 @@ from restante_agent.types.publishing import QUESTION_TYPE, build_publication
 from restante_agent.untrusted import encode, fence
 
 EVENT_TIMEOUT_SECONDS = 3.0
+EX_NOT_ACCEPTED = 10
 _NOT_WITH_EVENT = {
     "capability": "Name the recipient with --to.",
     "causation_id": "Remove it, because the event is the cause.",
@@ -141,12 +143,13 @@ def ask(
     Without --event, the command prints the result as JSON. The exit code is 8 after a timeout. The
     question stays open, and `restante-agent receipt` shows its result later. The exit code is 9 if
     the question ends without a result, or if --require-person is set and no person answered.
+    With --require-person, it is 10 if the person declined, edited or responded instead of accepting.
     """
     if event is not None:
         if event.partition(":")[0] == os.environ.get(EVENT_ID_VARIABLE):
             raise click.UsageError(
                 "Nothing was asked, because a command of `listen` would go on without the answer."
-                " Remove --event to wait for the answer, and check its decision. To have a person"
+                " Replace --event with --require-person to wait for the answer. To have a person"
                 " approve the command's result, use `listen --confirm`."
             )
         lease = parse_lease(event, generation)
@@ -161,7 +164,10 @@ def ask(
     warn_if_report_is_ignored(client, question["report"])
     _warn_if_events_are_held(connection)
     seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
-    print_json(client.ask(**question, timeout=seconds))
+    answer = client.ask(**question, timeout=seconds)
+    print_json(answer)
+    if question["require_person"] and answer["decision"] != "accept":
+        sys.exit(EX_NOT_ACCEPTED)
 
 
 def _warn_if_events_are_held(connection: Connection) -> None:

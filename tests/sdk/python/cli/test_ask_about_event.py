@@ -227,6 +227,21 @@ def test_tail_shows_that_an_event_awaits_an_answer(shell: ShellAgent) -> None:
     assert "awaiting answer" in shell.run("tail", "--open").stdout
 
 
+@pytest.mark.parametrize(("decision", "code"), [("accept", 0), ("decline", 10), ("respond", 10)])
+def test_script_goes_on_only_if_the_person_accepts(
+    shell: ShellAgent, person: Browser, approvals: Caller, decision: str, code: int
+) -> None:
+    line = "restante-agent ask --to approvals --require-person Delete && echo Deleted"
+    with ThreadPoolExecutor(1) as pool:
+        asking = pool.submit(shell.run_line, line, code=code)
+        (question_id,) = wait_until(lambda: list_questions(approvals), "the question")
+        text = {"response": "Not today"} if decision == "respond" else {}
+        assert reply(person, question_id, decision=decision, **text).status_code < 400
+        output = asking.result()
+    assert find_decision(output) == decision
+    assert ("Deleted" in output) == (decision == "accept")
+
+
 def test_listeners_command_cannot_end_its_own_lease_with_a_question(
     shell: ShellAgent, approvals: Caller
 ) -> None:
@@ -238,5 +253,5 @@ def test_listeners_command_cannot_end_its_own_lease_with_a_question(
         f"restante-agent listen --until-empty --no-stream --pass-credentials --exec '{command}'"
     )
     assert list_questions(approvals) == []
-    assert "Remove --event" in output
+    assert "Replace --event with --require-person" in output
     assert shell.read(event_id)["status"] == "quarantined"
