@@ -24,6 +24,7 @@ from restante_agent._internal.files import (
     sync_directory,
     write_private,
 )
+from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
 from restante_agent._internal.owners import describe_owner
 from restante_agent._internal.state_directory import (
     check_state_directory,
@@ -360,6 +361,11 @@ def find_login(url: str | None, client_id: str | None, *, base: Path | None = No
     if ended := list_logins(server, agent, base=base, ended=True):
         raise LoginExpired("invalid_grant", " ".join(login.describe_end() for login in ended))
     _check_access(state_root(base))
+    if EVENT_ID_VARIABLE in os.environ:
+        raise ConfigurationError(
+            "No credentials were found. A command of `restante-agent listen` gets the listener's"
+            " secret or key only if you add --pass-credentials."
+        )
     if others := list_logins(None, None, base=base):
         advice = f"The saved logins are: {_describe_all(others)}. To add one, run"
     else:

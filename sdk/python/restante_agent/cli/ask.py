@@ -143,7 +143,7 @@ def ask(
     Without --event, the command prints the result as JSON. The exit code is 8 after a timeout. The
     question stays open, and `restante-agent receipt` shows its result later. The exit code is 9 if
     the question ends without a result, or if --require-person is set and no person answered.
-    With --require-person, it is 10 if the person declined, edited or responded instead of accepting.
+    It is 10 after a decline, and with --require-person also after an edit or a response.
     """
     if event is not None:
         if event.partition(":")[0] == os.environ.get(EVENT_ID_VARIABLE):
@@ -166,7 +166,8 @@ def ask(
     seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
     answer = client.ask(**question, timeout=seconds)
     print_json(answer)
-    if question["require_person"] and answer["decision"] != "accept":
+    decision = answer.get("decision") if isinstance(answer, dict) else None
+    if decision == "decline" or (question["require_person"] and decision != "accept"):
         sys.exit(EX_NOT_ACCEPTED)
 
 

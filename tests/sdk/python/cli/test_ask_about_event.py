@@ -227,11 +227,20 @@ def test_tail_shows_that_an_event_awaits_an_answer(shell: ShellAgent) -> None:
     assert "awaiting answer" in shell.run("tail", "--open").stdout
 
 
-@pytest.mark.parametrize(("decision", "code"), [("accept", 0), ("decline", 10), ("respond", 10)])
-def test_script_goes_on_only_if_the_person_accepts(
-    shell: ShellAgent, person: Browser, approvals: Caller, decision: str, code: int
+@pytest.mark.parametrize(
+    ("option", "decision", "code"),
+    [
+        ("", "decline", 10),
+        ("", "respond", 0),
+        ("--require-person", "accept", 0),
+        ("--require-person", "decline", 10),
+        ("--require-person", "respond", 10),
+    ],
+)
+def test_script_stops_after_a_refusal(
+    shell: ShellAgent, person: Browser, approvals: Caller, *, option: str, decision: str, code: int
 ) -> None:
-    line = "restante-agent ask --to approvals --require-person Delete && echo Deleted"
+    line = f"restante-agent ask --to approvals {option} Delete && echo Deleted"
     with ThreadPoolExecutor(1) as pool:
         asking = pool.submit(shell.run_line, line, code=code)
         (question_id,) = wait_until(lambda: list_questions(approvals), "the question")
@@ -239,7 +248,15 @@ def test_script_goes_on_only_if_the_person_accepts(
         assert reply(person, question_id, decision=decision, **text).status_code < 400
         output = asking.result()
     assert find_decision(output) == decision
-    assert ("Deleted" in output) == (decision == "accept")
+    assert ("Deleted" in output) == (code == 0)
+
+
+def test_listeners_command_learns_how_to_get_credentials(shell: ShellAgent) -> None:
+    event_id = shell.publish(max_attempts=1)
+    command = "restante-agent ask --to approvals Delete"
+    output = shell.run_line(f"restante-agent listen --until-empty --no-stream --exec '{command}'")
+    assert "--pass-credentials" in output
+    assert shell.read(event_id)["status"] == "quarantined"
 
 
 def test_listeners_command_cannot_end_its_own_lease_with_a_question(
