@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.events import settle
+from tests.docs.pages import blocks
 from tests.sdk.python.cli.shell_agent import (
     HOUR,
     WEEK,
@@ -21,6 +23,7 @@ from tests.sdk.python.cli.shell_agent import (
     list_ack_commands,
     split_untrusted,
 )
+from tests.support.paths import ROOT
 from tests.support.prompt_texts import INVISIBLE, LOOK_ALIKES, is_visible
 from tests.support.waiting import wait_until
 from tests.support.world import Caller, World, verbs
@@ -249,6 +252,34 @@ def test_script_stops_after_a_refusal(
         output = asking.result()
     assert find_decision(output) == decision
     assert ("Deleted" in output) == (code == 0)
+
+
+@pytest.mark.parametrize(
+    ("decision", "result"), [("accept", "Deployed"), ("decline", "Not approved")]
+)
+def test_script_in_the_guide_asks_once(
+    shell: ShellAgent,
+    world: World,
+    person: Browser,
+    approvals: Caller,
+    tmp_path: Path,
+    *,
+    decision: str,
+    result: str,
+) -> None:
+    guide = blocks(ROOT / "docs/how-to/ask-a-person.md")
+    (block,) = (each for each in guide if each.heading == "Ask in a shell script")
+    script = tmp_path / "deploy.sh"
+    script.write_text(block.text.replace("--timeout 600", "--timeout 0.5"))
+    event_id = shell.publish(max_attempts=1)
+    options = "--until-empty --no-stream --pass-credentials --delay 60"
+    listen = f"restante-agent listen {options} --exec 'sh {script}'"
+    shell.run_line(listen)
+    (question_id,) = list_questions(approvals)
+    reply(person, question_id, decision=decision)
+    world.pass_time(HOUR)
+    shell.run_line(listen)
+    assert shell.caller.call_json("GET", f"events/{event_id}")["result"] == result
 
 
 def test_listeners_command_learns_how_to_get_credentials(shell: ShellAgent) -> None:
