@@ -144,7 +144,6 @@ def test_model_answers_wrapped_questions(model: LocalModel) -> None:
     assert wrapped >= plain / 2 > 0
 
 
-@pytest.mark.usefixtures("fixed_marker")
 def test_russian_and_japanese_cost_about_their_plain_tokens(model: LocalModel) -> None:
     wrapper = model.count_tokens(wrap(""))
     assert wrapper <= 140
