@@ -40,7 +40,7 @@ def test_only_a_persons_accept_or_edit_runs_one_call(
     questions.answer(first, "accept")
     questions.answer(questions.wait_for_next(), "decline")
     questions.answer(questions.wait_for_next(), "edit", proposal=json.dumps(append("two")[1]))
-    questions.answer(questions.wait_for_next(), "edit", proposal="{}")
+    questions.answer(questions.wait_for_next(), "edit", proposal='{"unknown": 1}')
     questions.answer(questions.wait_for_next(), "respond", response="accept")
     station.client.events.cancel(questions.wait_for_next().event_id, reason="Test", project=PROJECT)
     questions.wait_for_next()
