@@ -73,6 +73,7 @@ def build_callback_request(name: str, max_attempts: int) -> dict[str, object]:
         now=datetime.now(UTC).replace(tzinfo=None),
     )
     lower_case = {key.lower(): value for key, value in headers.items()}
+    lower_case["restante-timeout"] = "300"  # Sentry's imports can take over a minute.
     return {"method": "POST", "url": URL, "headers": lower_case, "body": body}
 
 
